@@ -351,8 +351,8 @@ inline Result<void> Reader::check_end_block(std::string_view contents) {
       parsed_bytes_ != records_.size()) {
     return corruption_error("some records are missing");
   }
-  char more = 0;
-  const Result<std::size_t> got = read_(&more, 1);
+  char extra_byte = 0;
+  const Result<std::size_t> got = read_(&extra_byte, 1);
   if (!got) return got.error();
   return *got == 0 ? Result<void>() : corruption_error("something follows the end of the backup");
 }

@@ -156,7 +156,7 @@ class RequestParser {
   Status parse_bulk_body(std::string_view request);
   // Splits an inline command into args_. Returns false if its quotes are unbalanced.
   bool split_inline(std::string_view line);
-  bool append_token(std::string_view line, std::size_t& at);
+  bool parse_inline_argument(std::string_view line, std::size_t& at);
   void append_quoted_char(std::string_view line, std::size_t& at, char quote);
   void finish_multibulk(std::string_view request) {
     args_.resize(arg_extents_.size());
@@ -631,7 +631,7 @@ inline bool RequestParser::split_inline(std::string_view line) {
   while (at != std::string_view::npos) {
     if (quoted) {
       const std::size_t first = unquoted_text_.size();
-      if (!append_token(line, at)) return false;
+      if (!parse_inline_argument(line, at)) return false;
       args_.push_back(std::string_view(unquoted_text_).substr(first));
     } else {
       const std::size_t end = std::min(line.find_first_of(kTokenEnds, at), line.size());
@@ -645,7 +645,7 @@ inline bool RequestParser::split_inline(std::string_view line) {
 
 // Parses one argument with quotes, starting at `at`. Returns false if a quote is not closed, or if
 // the closing quote is not followed by a space.
-inline bool RequestParser::append_token(std::string_view line, std::size_t& at) {
+inline bool RequestParser::parse_inline_argument(std::string_view line, std::size_t& at) {
   char quote = 0;
   for (; at < line.size(); ++at) {
     const char c = line[at];
@@ -668,7 +668,7 @@ inline bool RequestParser::append_token(std::string_view line, std::size_t& at) 
 // escapes \n \r \t \b \a \xHH, and a backslash before any other character stands for that
 // character. Single quotes allow only \'.
 inline void RequestParser::append_quoted_char(std::string_view line, std::size_t& at, char quote) {
-  constexpr std::string_view names = "nrtba";
+  constexpr std::string_view escape_letters = "nrtba";
   constexpr std::string_view bytes = "\n\r\t\b\a";
   const bool escapes = line[at] == '\\' && at + 1 < line.size();
   if (!escapes || (quote == '\'' && line[at + 1] != '\'')) {
@@ -685,7 +685,8 @@ inline void RequestParser::append_quoted_char(std::string_view line, std::size_t
       return;
     }
   }
-  const std::size_t escape_index = quote == '"' ? names.find(name) : std::string_view::npos;
+  const std::size_t escape_index =
+      quote == '"' ? escape_letters.find(name) : std::string_view::npos;
   unquoted_text_ += escape_index == std::string_view::npos ? name : bytes[escape_index];
 }
 

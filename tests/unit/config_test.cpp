@@ -905,7 +905,7 @@ TEST_CASE("a default that a changed key puts out of bounds is told where that ke
 }
 
 TEST_CASE("each rule between two integers holds at its edge and breaks one beyond it") {
-  for (const auto& limit : seshat::config::kLimits) {
+  for (const auto& limit : seshat::config::kRatioRules) {
     CAPTURE(limit.left, limit.right);
     const Key& left = *seshat::config::find_key(limit.left);
     const Key& right = *seshat::config::find_key(limit.right);

@@ -154,12 +154,12 @@ inline std::string sha256_base64(std::string_view text) {
                                                 const std::vector<std::string>& members,
                                                 bool has_tls) {
   const std::string scheme = has_tls ? "https:" : "http:";
-  std::string connect = "'self'";
+  std::string connect_sources = "'self'";
   for (const std::string& member : members) {
-    connect += " " + scheme + (member.starts_with('[') ? "" : "//" + member);
+    connect_sources += " " + scheme + (member.starts_with('[') ? "" : "//" + member);
   }
   return "default-src 'none'; script-src" + std::string(script_hashes) +
-         "; style-src 'unsafe-inline'; img-src data:; connect-src " + connect +
+         "; style-src 'unsafe-inline'; img-src data:; connect-src " + connect_sources +
          "; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 }
 

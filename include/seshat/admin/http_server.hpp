@@ -552,7 +552,7 @@ class HttpServer final : public HttpEndpoint {
       access = access_;
     }
     if (page != nullptr && page->is_stream() && !token.empty()) {
-      request.has_token = tokens_.accepts(token, access.password, now_secs());
+      request.has_token = access_tokens_.accepts(token, access.password, now_secs());
     }
     if (const std::optional<HttpAnswer> refusal = refuse(request, page, access)) {
       return send(client, make_response(*refusal, pages::kText));
@@ -586,7 +586,7 @@ class HttpServer final : public HttpEndpoint {
     evictable_clients_.remove(client.id);
     Response response{200, {}};
     response.response.reset(streams_.open(client.connection, client.socket, client.deadline));
-    if (response.response != nullptr) add_common_headers(response, pages::kEvents);
+    if (response.response != nullptr) add_common_headers(response, pages::kEventStreamType);
     return response;
   }
 
@@ -618,7 +618,7 @@ class HttpServer final : public HttpEndpoint {
     view.has_started = loop_ran_at_ms != 0;
     view.loop_inactive_ms = clock_.now_ms() - std::min(loop_ran_at_ms, clock_.now_ms());
     if (page.needs == Page::Needs::kToken && !access.password.empty()) {
-      view.token = tokens_.issue(access.password, now_secs());
+      view.token = access_tokens_.issue(access.password, now_secs());
     }
     if (page.needs == Page::Needs::kClusterPage) {
       view.cluster_page = kRaftPage;
@@ -695,7 +695,7 @@ class HttpServer final : public HttpEndpoint {
   std::map<const Page*, Response> cached_responses_;  // responses rendered from `latest_metrics_`
   Response no_metrics_response_;
   EventStreams streams_;
-  AccessTokens tokens_;
+  AccessTokens access_tokens_;
   const std::string script_hashes_ = script_hashes(kRaftPage);
 };
 

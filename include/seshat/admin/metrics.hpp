@@ -252,18 +252,18 @@ class MetricsPage {
 
   // Writes all metrics in Prometheus' text format.
   void write() {
-    write_groups();
+    write_group_metrics();
     write_requests();
     write_cluster();
-    write_proposals();
-    write_store();
+    write_proposal_metrics();
+    write_storage_metrics();
     write_clients();
     if (metrics_.sql) write_sql(*metrics_.sql);
-    write_process();
+    write_process_metrics();
   }
 
  private:
-  void write_groups() {
+  void write_group_metrics() {
     write_per_group("raft_term", "gauge", "The current term", &GroupMetrics::term);
     write_per_group("raft_is_leader", "gauge", "1 if this node leads the group",
                     &GroupMetrics::leads);
@@ -351,7 +351,7 @@ class MetricsPage {
     for (const auto& [label, times] : peers) page_.histogram({{"to", label}}, times);
   }
 
-  void write_proposals() {
+  void write_proposal_metrics() {
     counter("seshat_proposals_committed_total", "Committed log entries of all groups",
             sum_of_groups(&GroupMetrics::commit_index));
     counter("seshat_proposals_applied_total", "Applied log entries of all groups",
@@ -374,7 +374,7 @@ class MetricsPage {
         static_cast<double>(lease_left_ms) / 1000);
   }
 
-  void write_store() {
+  void write_storage_metrics() {
     const StoreStats& store = node_.store;
     page_.begin("storage_db_size_bytes", "gauge", "The size of all data, logs and snapshots");
     page_.sample({{"node_id", node_id_label_}}, store.size_bytes);
@@ -453,7 +453,7 @@ class MetricsPage {
             sql.outbox_failed);
   }
 
-  void write_process() {
+  void write_process_metrics() {
     const StoreStats& store = node_.store;
     gauge("seshat_memory_limit_bytes", "storage.memory_mb", metrics_.memory_limit_bytes);
     page_.begin("seshat_memory_bytes", "gauge", "Memory by use; the rest is the program itself");

@@ -121,11 +121,11 @@ inline constexpr std::string_view kText = "text/plain; charset=utf-8";
 inline constexpr std::string_view kPrometheus = "text/plain; version=0.0.4; charset=utf-8";
 inline constexpr std::string_view kHtml = "text/html; charset=utf-8";
 inline constexpr std::string_view kJson = "application/json";
-inline constexpr std::string_view kEvents = "text/event-stream";
+inline constexpr std::string_view kEventStreamType = "text/event-stream";
 
 inline HttpAnswer unavailable(const std::string& why) { return {503, why + "\n"}; }
 
-inline HttpAnswer no_metrics(const AdminView& view) {
+inline HttpAnswer no_metrics_answer(const AdminView& view) {
   return unavailable(view.has_started ? "the event loop of this node does not answer"
                                       : "this node is starting");
 }
@@ -140,14 +140,14 @@ inline HttpAnswer live(const AdminView& view) {
 
 // Answers /health: succeeds if this node can reach a majority.
 inline HttpAnswer health(const AdminView& view) {
-  if (view.metrics == nullptr) return no_metrics(view);
+  if (view.metrics == nullptr) return no_metrics_answer(view);
   const std::string& reason = view.metrics->node.no_majority_reason;
   return reason.empty() ? HttpAnswer{200, "a majority is reachable\n"} : unavailable(reason);
 }
 
 // Answers /ready: reports whether this node can serve clients now.
 inline HttpAnswer ready(const AdminView& view) {
-  if (view.metrics == nullptr) return no_metrics(view);
+  if (view.metrics == nullptr) return no_metrics_answer(view);
   const NodeMetrics& node = view.metrics->node;
   if (view.metrics->is_stopping) return unavailable("this node is stopping");
   if (!node.not_serving.empty()) return unavailable(node.not_serving);
@@ -161,7 +161,7 @@ inline HttpAnswer ready(const AdminView& view) {
 // Answers /sql: 200 if this node can serve SQL clients. The page needs no password, so it leaves
 // the details of a failure to `seshat sql status`.
 inline HttpAnswer sql(const AdminView& view) {
-  if (view.metrics == nullptr) return no_metrics(view);
+  if (view.metrics == nullptr) return no_metrics_answer(view);
   if (view.metrics->is_stopping) return unavailable("this node is stopping");
   const auto& sql = view.metrics->sql;
   if (!sql) return unavailable("sql.enabled is not set");
@@ -171,7 +171,7 @@ inline HttpAnswer sql(const AdminView& view) {
 
 // Answers a request for the Prometheus metrics page.
 inline HttpAnswer metrics(const AdminView& view) {
-  if (view.metrics == nullptr) return no_metrics(view);
+  if (view.metrics == nullptr) return no_metrics_answer(view);
   return {200, metrics_page(*view.metrics)};
 }
 
@@ -197,7 +197,8 @@ inline constexpr std::array kPages = {
     Page{"/metrics", Page::Audience::kUsers, Page::Needs::kMetrics, pages::kPrometheus,
          &pages::metrics},
     Page{"/", Page::Audience::kUsers, Page::Needs::kClusterPage, pages::kHtml, &pages::cluster},
-    Page{"/events", Page::Audience::kMembers, Page::Needs::kNothing, pages::kEvents, nullptr},
+    Page{"/events", Page::Audience::kMembers, Page::Needs::kNothing, pages::kEventStreamType,
+         nullptr},
     Page{"/token", Page::Audience::kMembers, Page::Needs::kToken, pages::kJson, &pages::token},
 };
 

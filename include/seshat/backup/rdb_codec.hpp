@@ -139,9 +139,9 @@ inline std::string ziplist_element(Unpacker& in) {
       break;
   }
   // The first byte of each integer encoding, and the size of its integer in bytes.
-  constexpr std::array<std::pair<std::uint8_t, std::size_t>, 5> kIntegers = {
+  constexpr std::array<std::pair<std::uint8_t, std::size_t>, 5> kIntegerEncodings = {
       {{0xc0, 2}, {0xd0, 4}, {0xe0, 8}, {0xf0, 3}, {0xfe, 1}}};
-  for (const auto& [code, size_bytes] : kIntegers) {
+  for (const auto& [code, size_bytes] : kIntegerEncodings) {
     if (first == code) return in.integer(size_bytes);
   }
   if (first < 0xf1 || first > 0xfd) in.fail();
@@ -511,8 +511,8 @@ inline void append_rdb_library(std::string_view code, std::string& out) {
 
 // Returns the RDB type byte for values of `type`.
 [[nodiscard]] inline char rdb_type_number(Type type) {
-  constexpr std::array<char, 9> kNumbers = {0, 0, 4, 1, 2, 5, 19, 0, 24};  // indexed by Type
-  return kNumbers.at(static_cast<std::size_t>(type));
+  constexpr std::array<char, 9> kRdbTypeBytes = {0, 0, 4, 1, 2, 5, 19, 0, 24};  // indexed by Type
+  return kRdbTypeBytes.at(static_cast<std::size_t>(type));
 }
 
 // Appends the RDB header of a collection with `count` elements. RDB stores the expiry of a hash

@@ -356,7 +356,7 @@ class RdbStreamWriter {
     if (!part) return false;
     if (part->front() == "XADD") return (*part)[1] == "MAXLEN" || add_entry(*part, out);
     if (part->front() == "XSETID") return set_metadata(*part);
-    return add_to_group(*part);
+    return add_to_consumer_group(*part);
   }
 
   // Appends the stream's metadata and consumer groups to `out`. Call it after the last add().
@@ -433,7 +433,7 @@ class RdbStreamWriter {
   }
 
   // Adds a consumer group, a consumer or a pending entry. Returns false if `part` is invalid.
-  [[nodiscard]] bool add_to_group(const StreamPart& part) {
+  [[nodiscard]] bool add_to_consumer_group(const StreamPart& part) {
     const bool is_pending = part.front() == "XCLAIM";
     if (!is_pending && part[1] == "CREATE") {
       const auto last_id = parse_entry_id(part[3]);

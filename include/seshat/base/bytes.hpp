@@ -77,12 +77,12 @@ inline void append_hex(std::string& out, std::uint64_t number, int digits) {
 
 // Appends `text` in double quotes, with C escapes such as \n, and \xHH for other unprintable bytes.
 inline void append_c_string(std::string& out, std::string_view text) {
-  constexpr std::string_view kSpecial = "\\\"\n\r\t\a\b";
+  constexpr std::string_view kCharsToEscape = "\\\"\n\r\t\a\b";
   constexpr std::string_view kEscapeLetters = "\\\"nrtab";
   out += '"';
   for (const char c : text) {
     const auto code = static_cast<unsigned char>(c);
-    if (const std::size_t at = kSpecial.find(c); at != std::string_view::npos) {
+    if (const std::size_t at = kCharsToEscape.find(c); at != std::string_view::npos) {
       out += {'\\', kEscapeLetters[at]};
     } else if (code >= 0x20 && code < 0x7F) {
       out += c;

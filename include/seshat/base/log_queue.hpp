@@ -154,14 +154,14 @@ inline std::uint64_t count_lines(std::string_view text) {
 
 inline constexpr std::array kCrashSignals = {SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGSEGV};
 
-struct CrashHandling {
+struct CrashHandlerState {
   std::shared_ptr<const void> queue;  // points to the LogQueue::State to flush
   std::array<struct sigaction, kCrashSignals.size()> previous_actions{};
 };
 // Returns the crash handler's global state. It is never destroyed, because a process may crash
 // while it exits.
-inline CrashHandling& crash_handling() {
-  static auto& handling = *new CrashHandling;  // NOLINT(cppcoreguidelines-owning-memory)
+inline CrashHandlerState& crash_handling() {
+  static auto& handling = *new CrashHandlerState;  // NOLINT(cppcoreguidelines-owning-memory)
   return handling;
 }
 
@@ -194,7 +194,7 @@ inline void LogQueue::push(State& state, std::string_view line) {
 inline void LogQueue::write_lines(State& state) {
   name_this_thread("seshat-log");
   std::uint64_t lost = 0;
-  bool is_line_cut = false;
+  bool ended_mid_line = false;
   std::string lines;
   const Logger loss_logger(LogLevel::kWarn, state.format,
                            [&](std::string_view line) { lines += line; });
@@ -202,7 +202,7 @@ inline void LogQueue::write_lines(State& state) {
   while (true) {
     state.queue_changed.wait(lock, [&] { return !state.queued_lines.empty() || state.is_closing; });
     if (state.queued_lines.empty()) return;
-    lines.assign(is_line_cut ? 1 : 0, '\n');
+    lines.assign(ended_mid_line ? 1 : 0, '\n');
     if (lost != 0) loss_logger.warn("log lines were lost", {{"lines", lost}});
     const std::size_t head = lines.size();
     lines += state.queued_lines;
@@ -210,7 +210,7 @@ inline void LogQueue::write_lines(State& state) {
     const std::uint64_t dropped_lines = std::exchange(state.dropped_lines, 0);
     lock.unlock();
     const std::size_t written = state.write(lines);
-    if (written != 0) is_line_cut = lines[written - 1] != '\n';
+    if (written != 0) ended_mid_line = lines[written - 1] != '\n';
     lost = dropped_lines + (written < head ? lost : 0) +
            log_detail::count_lines(std::string_view(lines).substr(std::max(written, head)));
     lock.lock();
@@ -219,7 +219,7 @@ inline void LogQueue::write_lines(State& state) {
 }
 
 inline void LogQueue::flush_on_crash() const {
-  log_detail::CrashHandling& handling = log_detail::crash_handling();
+  log_detail::CrashHandlerState& handling = log_detail::crash_handling();
   handling.queue = state_;
   struct sigaction action{};
   action.sa_sigaction = &handle_crash;
@@ -233,7 +233,7 @@ inline void LogQueue::flush_on_crash() const {
 // previous signal handlers. They get the signal next: a fault recurs by itself when this function
 // returns, and a signal from a process is raised again here.
 inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
-  log_detail::CrashHandling& handling = log_detail::crash_handling();
+  log_detail::CrashHandlerState& handling = log_detail::crash_handling();
   (void)wait_until_idle(*static_cast<const State*>(handling.queue.get()));
   for (std::size_t i = 0; i < log_detail::kCrashSignals.size(); ++i) {
     (void)::sigaction(log_detail::kCrashSignals.at(i), &handling.previous_actions.at(i), nullptr);

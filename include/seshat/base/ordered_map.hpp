@@ -128,24 +128,24 @@ using FindFirstChange = std::function<std::optional<ChangedRow>(std::string_view
                                               std::string_view from, std::string_view to,
                                               const OrderedMap::VisitOrSkip& visit) {
   std::string next(from);  // all rows before this key were visited or skipped
-  bool continues = true;
+  bool should_continue = true;
   std::optional<ChangedRow> change = first_change(next);
   const auto take = [&](ChangedRow row) {
     next.clear();
-    continues = !row.value || visit(row.key, *row.value, next);
+    should_continue = !row.value || visit(row.key, *row.value, next);
     if (next.empty()) next.assign(row.key) += '\0';
     if (change && change->key < next) change = first_change(next);
   };
   const Lookup lookup = below.scan_with_skips(
       from, to, [&](std::string_view key, std::string_view value, std::string& skip_to) {
-        while (continues && change && change->key <= key) take(*change);
-        if (continues && next <= key) take({key, value});
+        while (should_continue && change && change->key <= key) take(*change);
+        if (should_continue && next <= key) take({key, value});
         const bool is_adjacent =
             next.size() == key.size() + 1 && next.starts_with(key) && next.back() == '\0';
         if (!is_adjacent) skip_to = next;
-        return continues;
+        return should_continue;
       });
-  while (lookup == Lookup::kFound && continues && change && change->key < to) take(*change);
+  while (lookup == Lookup::kFound && should_continue && change && change->key < to) take(*change);
   return lookup;
 }
 

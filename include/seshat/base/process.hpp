@@ -122,9 +122,9 @@ struct ProcessMemory {
 // sometimes wait for each other, but reuse each other's memory. Call this before starting threads.
 inline void limit_malloc_arenas() {
 #if defined(__GLIBC__)
-  constexpr int kHeaps = 2;
+  constexpr int kMaxMallocArenas = 2;
   constexpr int kMmapThresholdBytes = 256 << 10;
-  (void)mallopt(M_ARENA_MAX, kHeaps);
+  (void)mallopt(M_ARENA_MAX, kMaxMallocArenas);
   (void)mallopt(M_MMAP_THRESHOLD, kMmapThresholdBytes);
   (void)mallopt(M_TRIM_THRESHOLD, 4 * kMmapThresholdBytes);
 #endif
@@ -284,19 +284,19 @@ class CpuShortage {
   // Returns whether the thread often waits for a CPU core. Measures at most once per kSampleInterval, and
   // otherwise returns the previous result.
   [[nodiscard]] bool measure(Clock::time_point now) {
-    if (last_sample_ && now - last_sample_->taken_at < kSampleInterval) return has_shortage_;
+    if (last_sample_ && now - last_sample_->taken_at < kSampleInterval) return has_cpu_shortage_;
     const std::optional<SchedulerTimes> times = read();
-    if (!times) return has_shortage_ = false;
+    if (!times) return has_cpu_shortage_ = false;
     if (last_sample_) {
       const std::chrono::duration<double, std::nano> since = now - last_sample_->taken_at;
       const double waited_ns = times->waited_ns - last_sample_->times.waited_ns;
       const double runnable_ns = waited_ns + times->ran_ns - last_sample_->times.ran_ns;
-      has_shortage_ =
+      has_cpu_shortage_ =
           runnable_ns > kMinRunnableShare * since.count() &&
-          waited_ns > (has_shortage_ ? kShortageEndShare : kShortageBeginShare) * runnable_ns;
+          waited_ns > (has_cpu_shortage_ ? kShortageEndShare : kShortageBeginShare) * runnable_ns;
     }
     last_sample_ = {now, *times};
-    return has_shortage_;
+    return has_cpu_shortage_;
   }
 
  private:
@@ -327,7 +327,7 @@ class CpuShortage {
 
   int schedstat_fd_;
   std::optional<Sample> last_sample_;
-  bool has_shortage_ = false;
+  bool has_cpu_shortage_ = false;
 };
 
 }  // namespace seshat

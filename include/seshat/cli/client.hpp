@@ -537,17 +537,18 @@ inline Answer ask(const Options& options, const std::vector<std::string>& words,
   const std::string timeout_text = std::to_string(options.timeout_ms / 1000) + " s";
   auto wait = kMinRetryDelay;
   bool has_reported_retry = false;
-  bool may_still_happen = false;
+  bool request_may_take_effect = false;
   for (;;) {
     Answer answer = request_once(options, words, client);
     if (answer.code == kDone) return answer;
-    may_still_happen = may_still_happen || answer.code == kInProgress;
+    request_may_take_effect = request_may_take_effect || answer.code == kInProgress;
     const bool is_timed_out = SteadyClock::now() + wait > deadline;
     if (!is_temporary_failure(answer.reply) || is_timed_out) {
       const bool mentions_unknown_outcome =
           answer.code == kInProgress && answer.reply.kind != resp::Kind::kError;
-      if (may_still_happen) answer.code = kInProgress;
-      if (may_still_happen && !mentions_unknown_outcome) answer.problem += "; it may still happen";
+      if (request_may_take_effect) answer.code = kInProgress;
+      if (request_may_take_effect && !mentions_unknown_outcome)
+        answer.problem += "; it may still happen";
       if (is_temporary_failure(answer.reply)) {
         answer.problem += "; gave up after " + timeout_text +
                           "; see the node's log, or wait longer with --timeout SECONDS";

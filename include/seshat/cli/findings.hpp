@@ -293,7 +293,7 @@ inline std::optional<Finding> check_own_membership(const PeerFacts& peer,
                                     const LocalNodeFacts& self) {
   Findings findings;
   std::size_t reachable_count = 1;  // starts at 1 to count this node
-  bool has_reported_membership = false;
+  bool has_membership_finding = false;
   for (const PeerFacts& peer : peers) {
     if (!peer.error.empty()) {
       findings.push_back({Severity::kWarning,
@@ -315,9 +315,9 @@ inline std::optional<Finding> check_own_membership(const PeerFacts& peer,
       continue;
     }
     ++reachable_count;
-    if (has_reported_membership) continue;
+    if (has_membership_finding) continue;
     if (auto finding = detail::check_own_membership(peer, self)) {
-      has_reported_membership = true;
+      has_membership_finding = true;
       findings.push_back(*std::move(finding));
     }
   }

@@ -87,7 +87,7 @@ inline void append_item(std::string& out, std::string_view term, std::string_vie
   out += ".TP\n\\fB" + roff_escaped(term) + "\\fR\n" + roff_escaped(description) + "\n";
 }
 
-inline std::string page_title(std::string_view title, char section, std::string_view manual) {
+inline std::string man_page_header(std::string_view title, char section, std::string_view manual) {
   std::string out = ".\\\" Made by `seshat generate`. Do not edit.\n.TH ";
   out.append(title).append(" ").append(1, section).append(" \"\" \"seshat ").append(kVersion);
   return out.append("\" \"").append(manual).append("\"\n.SH NAME\n");
@@ -143,7 +143,7 @@ inline std::string default_value_text(const config::Key& key) {
 
 // Returns the manual page seshat(1).
 [[nodiscard]] inline std::string program_manual() {
-  std::string out = detail::page_title("SESHAT", '1', "User Commands");
+  std::string out = detail::man_page_header("SESHAT", '1', "User Commands");
   out.append("seshat \\- ").append(detail::roff_escaped(config::kProgramSummary)) +=
       "\n.SH SYNOPSIS\n";
   out += ".B seshat\n" + detail::roff_escaped(config::kUsage) + "\n";
@@ -163,7 +163,7 @@ inline std::string default_value_text(const config::Key& key) {
 
 // Returns the manual page seshat.toml(5).
 [[nodiscard]] inline std::string settings_manual() {
-  std::string out = detail::page_title("SESHAT.TOML", '5', "File Formats");
+  std::string out = detail::man_page_header("SESHAT.TOML", '5', "File Formats");
   out += "seshat.toml \\- the configuration of a Seshat node\n.SH DESCRIPTION\n";
   out += "A TOML file. Every setting is optional.\n.PP\n";
   detail::append_paragraphs(out, config::kPrecedenceHelp);

@@ -362,7 +362,7 @@ class PageBuilder {
                  {"LAG", Align::kRight},
                  {"CLIENTS", Align::kRight},
                  {"MEMORY", Align::kRight}});
-    commands_.clear();
+    calls_by_command_.clear();
     error_lines_.clear();
     leader_ = {};
     // Query the leader before the followers. In the opposite order, writes between the queries
@@ -379,7 +379,8 @@ class PageBuilder {
     }
     for (auto& [id, cells] : rows) table.add(std::move(cells));
     std::string page = table.text() + error_lines_ + sql_text(*status);
-    if (!commands_.empty() || error_lines_.empty()) page += "\n" + commands_text(commands_);
+    if (!calls_by_command_.empty() || error_lines_.empty())
+      page += "\n" + commands_text(calls_by_command_);
     if (leader_.node == nullptr) return page + "\nThe keys are unknown: no leader has answered.\n";
     if (has_shards) (void)leader_.node->send_command("seshat.forward", {"SESHAT.FORWARD"});
     largest_keys_.scan_next_batch(*leader_.node, detail::databases_in_info(leader_.info));
@@ -456,7 +457,7 @@ class PageBuilder {
     CallStats all;
     for (const auto& [name, calls] : sample->calls) {
       all.add(calls);
-      commands_[name].add(calls);
+      calls_by_command_[name].add(calls);
     }
     cells[3] = count_text(all.count);
     cells[4] = all.percentile_text(50);
@@ -478,7 +479,7 @@ class PageBuilder {
   WatchedNode* status_node_ = nullptr;        // the node that last answered SESHAT.STATUS
   LargestKeys largest_keys_;
   // Data collected during the current call of next()
-  CallsByCommand commands_;
+  CallsByCommand calls_by_command_;
   // One line of output for each node that has a problem.
   std::string error_lines_;
   struct Leader {
@@ -493,16 +494,16 @@ class PageBuilder {
 // is read as a key and SIGTERM is blocked, so that the destructor can restore the terminal.
 class Terminal {
  public:
-  Terminal() : has_keyboard_(::tcgetattr(STDIN_FILENO, &saved_settings_) == 0) {
+  Terminal() : is_stdin_terminal_(::tcgetattr(STDIN_FILENO, &saved_settings_) == 0) {
     termios raw = saved_settings_;
     raw.c_lflag &= ~static_cast<tcflag_t>(ICANON | ECHO | ISIG);
-    if (has_keyboard_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &raw);
+    if (is_stdin_terminal_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &raw);
     sigemptyset(&blocked_signals_);
     sigaddset(&blocked_signals_, SIGTERM);
     (void)::pthread_sigmask(SIG_BLOCK, &blocked_signals_, nullptr);
   }
   ~Terminal() {
-    if (has_keyboard_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &saved_settings_);
+    if (is_stdin_terminal_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &saved_settings_);
     (void)::pthread_sigmask(SIG_UNBLOCK, &blocked_signals_, nullptr);
   }
   Terminal(const Terminal&) = delete;
@@ -526,7 +527,7 @@ class Terminal {
   [[nodiscard]] bool wait() const {
     sigset_t pending;
     if (::sigpending(&pending) == 0 && sigismember(&pending, SIGTERM) == 1) return false;
-    pollfd keys{has_keyboard_ ? STDIN_FILENO : -1, POLLIN, 0};
+    pollfd keys{is_stdin_terminal_ ? STDIN_FILENO : -1, POLLIN, 0};
     if (::poll(&keys, 1, static_cast<int>(kRefreshIntervalMs)) <= 0) return true;
     char key = 0;
     constexpr std::string_view kQuitKeys = "qQ\x03\x04";  // q, Q, Ctrl-C and Ctrl-D
@@ -536,7 +537,7 @@ class Terminal {
  private:
   termios saved_settings_{};
   sigset_t blocked_signals_{};
-  bool has_keyboard_;
+  bool is_stdin_terminal_;
 };
 
 }  // namespace top_detail

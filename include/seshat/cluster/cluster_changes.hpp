@@ -148,7 +148,7 @@ class ClusterChanges {
 
   // Returns this node's replica of the system group, which stores the members and the shard map.
   [[nodiscard]] Replica& system() const { return *replicas_.at(kSystemGroup); }
-  [[nodiscard]] bool leads_system() const { return system().raft().is_leader(); }
+  [[nodiscard]] bool leads_system_group() const { return system().raft().is_leader(); }
   [[nodiscard]] CallReply not_leader_reply() const {
     const NodeId leader = system().raft().leader();
     if (leader == NodeId{}) return {CallStatus::kNotReady, "the cluster has no leader now"};
@@ -190,7 +190,7 @@ class ClusterChanges {
     return force ? std::nullopt : why_no_live_majority(voters);
   }
   [[nodiscard]] std::optional<std::string> why_not_promote(NodeId node, bool force) const;
-  [[nodiscard]] std::optional<std::string> why_not_lead(NodeId node) const {
+  [[nodiscard]] std::optional<std::string> why_cannot_lead(NodeId node) const {
     const std::string node_name = "node " + std::to_string(node.value);
     const auto state = membership_.state(node);
     if (!state) return node_name + " is not a member";
@@ -221,7 +221,7 @@ class ClusterChanges {
            std::to_string(live) + " can be reached, too few for a majority (" +
            std::to_string(needed) + " are needed): start other nodes first, or use FORCE";
   }
-  void plan_moves(const AdminRequest& request, Answer answer);
+  void handle_move_request(const AdminRequest& request, Answer answer);
   // Handles a request to record `at_ms` as the time of the cluster's last backup.
   void note_backup(std::uint64_t at_ms, Answer answer);
   void prefer_leader(const AdminRequest& request, Answer answer);
@@ -362,7 +362,7 @@ class ClusterChanges {
     if (shards_.empty() || membership_.state(node) != MemberState::kActive) return true;
     return is_draining(node) && placement_->shards_on(node).empty();
   }
-  [[nodiscard]] std::string progress_text(NodeId node) const {
+  [[nodiscard]] std::string in_progress_message(NodeId node) const {
     if (!is_draining(node)) return "the change is still in progress";
     std::string shards;
     for (const GroupId id : placement_->shards_on(node)) shards += " " + std::to_string(id.value);
@@ -426,7 +426,7 @@ inline void ClusterChanges::administer(const AdminRequest& request, Answer answe
     return transfer(request, true, std::move(answer));
   }
   const NodeId leader = system().raft().leader();
-  if (leads_system() || leader == NodeId{}) return handle_admin(request, std::move(answer));
+  if (leads_system_group() || leader == NodeId{}) return handle_admin(request, std::move(answer));
   other_nodes_.call(leader, make_call_request(request), std::move(answer));
 }
 
@@ -450,7 +450,7 @@ inline void ClusterChanges::handle(const CallRequest& request, Answer answer) {
 }
 
 inline void ClusterChanges::join(const JoinRequest& request, Answer answer) {
-  if (!leads_system()) return answer(not_leader_reply());
+  if (!leads_system_group()) return answer(not_leader_reply());
   const Hello& hello = request.hello;
   CallReply verdict = membership_.answer_join(hello);
   if (verdict.status != CallStatus::kAccepted) return answer(std::move(verdict));
@@ -472,11 +472,11 @@ inline void ClusterChanges::join(const JoinRequest& request, Answer answer) {
 
 inline void ClusterChanges::handle_admin(const AdminRequest& request, Answer answer) {
   const NodeId node = request.node;
-  if (!leads_system()) return answer(not_leader_reply());
+  if (!leads_system_group()) return answer(not_leader_reply());
   if (request.action == AdminAction::kPreferLeader)
     return prefer_leader(request, std::move(answer));
   if (request.action >= AdminAction::kReshard && request.action <= AdminAction::kCancelMoves)
-    return plan_moves(request, std::move(answer));
+    return handle_move_request(request, std::move(answer));
   if (request.action == AdminAction::kNoteBackup)
     return note_backup(request.backup_ms, std::move(answer));
   const bool leave = request.action == AdminAction::kLeave;
@@ -535,13 +535,14 @@ inline void ClusterChanges::note_backup(std::uint64_t at_ms, Answer answer) {
   wait_for(
       {},
       [this] {
-        return new_backup_time_ms_ || !leads_system() ? Progress::kRequested : Progress::kDone;
+        return new_backup_time_ms_ || !leads_system_group() ? Progress::kRequested
+                                                            : Progress::kDone;
       },
       std::move(answer));
 }
 
 // Handles a request to reshard, move keys or cancel moves. Answers once the plan is recorded.
-inline void ClusterChanges::plan_moves(const AdminRequest& request, Answer answer) {
+inline void ClusterChanges::handle_move_request(const AdminRequest& request, Answer answer) {
   if (placement_ == nullptr || !placement_->map() || !system().raft().is_current() ||
       move_request_) {
     return answer({CallStatus::kNotReady, "the leader is not ready for this request"});
@@ -574,7 +575,7 @@ inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer an
   if (!placement_->map()) {
     return answer({CallStatus::kNotReady, "the cluster is still being founded"});
   }
-  if (const auto why = why_not_lead(node)) return answer({CallStatus::kRefused, *why});
+  if (const auto why = why_cannot_lead(node)) return answer({CallStatus::kRefused, *why});
   if (std::ranges::count(placement_->map_entry(shard)->replicas, node) == 0) {
     return answer({CallStatus::kRefused, "node " + std::to_string(node.value) +
                                              " has no replica of this shard; see seshat shards"});
@@ -608,7 +609,7 @@ inline void ClusterChanges::transfer(const AdminRequest& request, bool everywher
   if (!membership_.record()) {
     return answer({CallStatus::kNotReady, "the cluster is still being founded"});
   }
-  if (const auto why = why_not_lead(to)) return answer({CallStatus::kRefused, *why});
+  if (const auto why = why_cannot_lead(to)) return answer({CallStatus::kRefused, *why});
   if (everywhere && sql_replica_ != nullptr && !sql_replica_->can_take_over(to)) {
     return answer({CallStatus::kNotReady,
                    "node " + std::to_string(to.value) +
@@ -669,8 +670,8 @@ inline void ClusterChanges::tick() {
   for (const auto& [id, replica] : shards_) {
     if (replica->raft().is_leader()) reconcile(id, *replica);
   }
-  if (leads_system()) replace_leaving_leaders();
-  if (leads_system() && placement_ != nullptr && placement_->map()) {
+  if (leads_system_group()) replace_leaving_leaders();
+  if (leads_system_group() && placement_ != nullptr && placement_->map()) {
     // Resume the node removals that an earlier leader began.
     for (const NodeId node : placement_->map()->leaving) {
       if (membership_.state(node) != MemberState::kActive) continue;
@@ -770,7 +771,7 @@ bool ClusterChanges::has_applied(NodeId node, IndexOf index_of) const {
 
 inline void ClusterChanges::answer_pending() {
   const std::uint64_t now_ms = clock_.now_ms();
-  if (!leads_system()) {
+  if (!leads_system_group()) {
     pending_joins_.clear();
     requested_states_.clear();
     requested_leaders_.clear();
@@ -796,7 +797,7 @@ inline void ClusterChanges::answer_pending() {
                "it did not become leader in time: check that it is running and has caught up (") +
                (sql_replica_ != nullptr ? "seshat sql status" : "seshat status") +
                "), and that no other transfer is under way"});
-    } else if (progress == Progress::kRequested && !leads_system()) {
+    } else if (progress == Progress::kRequested && !leads_system_group()) {
       waiting.answer({CallStatus::kInProgress, "the leader has changed: try again"});
     } else if (timed_out && progress == Progress::kRequested) {
       forget_requests(waiting.target_node);
@@ -806,7 +807,7 @@ inline void ClusterChanges::answer_pending() {
       waiting.answer(
           {CallStatus::kInProgress, "the change continues, but this node has left the cluster"});
     } else if (timed_out) {
-      waiting.answer({CallStatus::kInProgress, progress_text(waiting.target_node)});
+      waiting.answer({CallStatus::kInProgress, in_progress_message(waiting.target_node)});
     } else {
       still_waiting.push_back(std::move(waiting));
     }

@@ -192,7 +192,7 @@ class EventWriter final : public RaftListener {
   // Splits the log into ranges of consecutive entries with the same term.
   [[nodiscard]] static std::vector<TermRun> term_runs_of(const raft::Log& log);
   // Returns the replication progress of each follower. The list is empty unless this node leads.
-  [[nodiscard]] static std::vector<PeerProgress> peers_of(const raft::Raft& raft) {
+  [[nodiscard]] static std::vector<PeerProgress> peer_progress_of(const raft::Raft& raft) {
     std::vector<PeerProgress> peers;
     if (!raft.is_leader()) return peers;
     for (const raft::PeerStatus& peer : raft.peers()) {
@@ -206,8 +206,8 @@ class EventWriter final : public RaftListener {
   void report_role(ReportedGroup& reported, const raft::Raft& raft);
   [[nodiscard]] RoleChangeReason why_role_changed(const ReportedGroup& reported,
                                                   const raft::Raft& raft) const;
-  [[nodiscard]] RoleChangeReason why_follower(const ReportedGroup& reported,
-                                              const raft::Raft& raft) const;
+  [[nodiscard]] RoleChangeReason why_became_follower(const ReportedGroup& reported,
+                                                     const raft::Raft& raft) const;
   // Writes the event for a granted or refused vote, if one is pending.
   void report_vote(ReportedGroup& reported) {
     if (!reported.vote) return;
@@ -228,7 +228,7 @@ class EventWriter final : public RaftListener {
     EventLine line = this->line(EventKind::kTruncated, reported);
     write(EventKind::kTruncated, line.add("from", last_index + 1), "5.3");
   }
-  void report_entries(ReportedGroup& reported, const raft::Log& log);
+  void report_appended_entries(ReportedGroup& reported, const raft::Log& log);
   void report_members(ReportedGroup& reported, const raft::Raft& raft);
   // Writes a "durable", "committed" or "applied" event if `current_index` is above
   // `reported_index`, and then advances `reported_index`.
@@ -523,7 +523,7 @@ inline void EventWriter::copy_state(ReportedGroup& reported, const raft::Raft& r
   reported.first_index_on_disk = raft.first_index();
   reported.configuration_index = raft.configuration_index();
   reported.members = raft.configuration();
-  reported.progress = peers_of(raft);
+  reported.progress = peer_progress_of(raft);
   reported.is_installing = raft.is_installing();
 }
 
@@ -581,7 +581,7 @@ inline EventWriter::RoleChangeReason EventWriter::why_role_changed(const Reporte
                                std::holds_alternative<raft::TimeoutNow>(reported.message->body);
   switch (raft.role()) {
     case raft::Role::kFollower:
-      return why_follower(reported, raft);
+      return why_became_follower(reported, raft);
     case raft::Role::kPreCandidate:
       if (reported.has_lost_leader_connection)
         return {event_detail::kLostConnectionReason, "thesis 9.6"};
@@ -596,8 +596,8 @@ inline EventWriter::RoleChangeReason EventWriter::why_role_changed(const Reporte
   return {is_only_voter ? "it is the only voter" : "a majority has voted for it", "5.2"};
 }
 
-inline EventWriter::RoleChangeReason EventWriter::why_follower(const ReportedGroup& reported,
-                                                               const raft::Raft& raft) const {
+inline EventWriter::RoleChangeReason EventWriter::why_became_follower(
+    const ReportedGroup& reported, const raft::Raft& raft) const {
   const std::string leader = "node " + std::to_string(raft.leader().value);
   if (raft.current_term() > reported.term) {
     if (raft.leader() != NodeId{}) return {leader + " leads a higher term", "5.1"};
@@ -648,12 +648,12 @@ inline void EventWriter::report_log(ReportedGroup& reported, const raft::Raft& r
   }
   if (last_matching < reported.last_index) report_truncation(reported, last_matching);
   if (reported.last_index < log.last_index() && sink_.wants(EventKind::kAppended)) {
-    report_entries(reported, log);
+    report_appended_entries(reported, log);
   }
 }
 
 // Writes one "appended" event for each run of new entries with the same term and type.
-inline void EventWriter::report_entries(ReportedGroup& reported, const raft::Log& log) {
+inline void EventWriter::report_appended_entries(ReportedGroup& reported, const raft::Log& log) {
   while (reported.last_index < log.last_index()) {
     const raft::Entry& first = log.at(reported.last_index + 1);
     Index last_index = first.index;
@@ -691,7 +691,7 @@ inline void EventWriter::report_members(ReportedGroup& reported, const raft::Raf
 // Writes events for the followers' progress and for snapshot transfers. A busy sink may skip
 // progress events, but snapshot events are always written.
 inline void EventWriter::report_peers(ReportedGroup& reported, const raft::Raft& raft) {
-  std::vector<PeerProgress> peers = peers_of(raft);
+  std::vector<PeerProgress> peers = peer_progress_of(raft);
   for (const PeerProgress& peer : peers) report_snapshot_transfer(reported, peer);
   reported.peers = std::move(peers);
   if (!raft.is_leader()) return reported.progress.clear();

@@ -257,11 +257,11 @@ class Forwarding {
     Index index;        // the log index of a write
     TraceHandle trace;  // set if the sender has requested a trace
   };
-  struct IncomingKey {
+  struct IncomingRequestId {
     NodeId from;
     GroupId group;
     std::uint64_t id;
-    friend auto operator<=>(const IncomingKey&, const IncomingKey&) = default;
+    friend auto operator<=>(const IncomingRequestId&, const IncomingRequestId&) = default;
   };
   // The queued and running reads that one other node has forwarded for one group.
   struct RemoteReads {
@@ -283,7 +283,7 @@ class Forwarding {
     std::size_t count = 0;
     std::size_t size_bytes = 0;
   };
-  using IncomingMap = std::map<IncomingKey, std::unique_ptr<IncomingRequest>>;
+  using IncomingMap = std::map<IncomingRequestId, std::unique_ptr<IncomingRequest>>;
 
   [[nodiscard]] const raft::Raft& raft(GroupId group) const { return replicas_.at(group)->raft(); }
   [[nodiscard]] Leadership leadership(GroupId group) const {
@@ -372,7 +372,7 @@ class Forwarding {
 
   // Returns the log index of the last unanswered write that node `up_to.from` has forwarded for
   // `up_to.group`. Ignores writes with ids above `up_to.id`. Returns 0 if there is no such write.
-  [[nodiscard]] Index last_write_index(const IncomingKey& up_to) const {
+  [[nodiscard]] Index last_write_index(const IncomingRequestId& up_to) const {
     for (auto position = incoming_writes_.upper_bound(up_to);
          position != incoming_writes_.begin();) {
       const auto& [key, incoming] = *--position;
@@ -420,7 +420,7 @@ class Forwarding {
   }
   // Sends `reply` and deletes `incoming`. If the reply is lost, the requesting node times out.
   void send_answer(IncomingRequest& incoming, ForwardedReply reply) {
-    const IncomingKey key{incoming.from, incoming.group, incoming.id};
+    const IncomingRequestId key{incoming.from, incoming.group, incoming.id};
     if (incoming.trace)
       reply.steps = listener_->end_forwarded(incoming.trace, incoming.group, incoming.index);
     const std::optional<MessageKind> rpc_kind = incoming.rpc_kind;
@@ -570,7 +570,7 @@ inline void Forwarding::complete_request(SentRequest& request, ForwardedReply& r
     answered = std::max(answered, reply.index);
     const auto kind = static_cast<Outcome::Kind>(reply.outcome);
     Outcome outcome{kind, 0, std::move(reply.reply), reply.was_slow, std::move(reply.called)};
-    set_wire_number(outcome, reply.integer, request.type);
+    decode_wire_number(outcome, reply.integer, request.type);
     return request.waiter->done(outcome);
   }
   if (host_.remote_leader(request.group))
@@ -660,7 +660,7 @@ inline void Forwarding::serve_delayed_requests() {
 
 inline void Forwarding::serve(NodeId from, const ForwardedRequest& request,
                               std::optional<MessageKind> rpc_kind) {
-  const IncomingKey key{from, request.group, request.id};
+  const IncomingRequestId key{from, request.group, request.id};
   const bool is_read = request.operation.empty() || rpc_kind;
   const bool is_for_any_node = rpc_kind == MessageKind::kBackupRequest;
   IncomingMap& all = is_read ? incoming_reads_ : incoming_writes_;

@@ -121,7 +121,7 @@ class Placement {
     NodeId preferred = info != nullptr && has(info->replicas, info->preferred_leader)
                            ? info->preferred_leader
                            : self();
-    if (priorities_.are_unequal() && replica.raft().is_leader() && !has_cut_link()) {
+    if (leader_priorities_.are_unequal() && replica.raft().is_leader() && !has_cut_link()) {
       preferred = leader_by_priority(replica, preferred);
       preferred_leaders_.restart_stability_timer(replica.group(), preferred,
                                                  environment_.clock.now_ms());
@@ -134,7 +134,7 @@ class Placement {
 
   // Transfers the SQL group's leadership if another node has a higher node.leader_priority.
   void apply_leader_priority(Replica& replica) {
-    if (priorities_.are_unequal() && !has_cut_link() && !replica.is_transferring())
+    if (leader_priorities_.are_unequal() && !has_cut_link() && !replica.is_transferring())
       apply_leader_preference(replica, false);
   }
   // Returns the node that should lead the group: `preferred`, unless an eligible node has a higher
@@ -311,15 +311,15 @@ class Placement {
   [[nodiscard]] MoveStatus move_status(const ShardMap& map) const;
   // Chooses a node to recover each shard that has lost its majority.
   void choose_survivors(ShardMap& map, const ReplicaHosts& hosts) const;
-  [[nodiscard]] std::vector<NodeId> ready_members(const raft::Raft& raft, GroupId id,
-                                                  Index required) const;
+  [[nodiscard]] std::vector<NodeId> members_ready_to_vote(const raft::Raft& raft, GroupId id,
+                                                          Index required) const;
   [[nodiscard]] ClusterShard describe_shard(const GroupInfo& info) const;
   // Returns the shard's leader, term and quorum state according to other nodes' status reports.
   [[nodiscard]] Leadership reported_leadership(const Shard& shard) const;
 
   const Environment environment_;
   PreferredLeaders preferred_leaders_;
-  LeaderPriorities priorities_;
+  LeaderPriorities leader_priorities_;
   std::map<GroupId, Replica*> replicas_;
   std::deque<Shard> shards_;  // shards that are replicated on chosen nodes, not on all
   std::array<Shard*, kMaxGroups> shards_by_id_{};
@@ -467,13 +467,13 @@ inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
   if (last_reachable_at_ms_.empty() || !std::ranges::all_of(shards_, is_led) ||
       static_cast<std::size_t>(std::ranges::count_if(hosts, can_replace)) < needed)
     return hosts;
-  ReplicaHosts living = hosts;
+  ReplicaHosts live_hosts = hosts;
   for (const auto& [node, at_ms] : last_reachable_at_ms_) {
     if (!environment_.can_reach(node) &&
         environment_.clock.now_ms() - at_ms >= environment_.replace_after_ms)
-      living.erase(node);
+      live_hosts.erase(node);
   }
-  return living;
+  return live_hosts;
 }
 
 inline MoveStatus Placement::move_status(const ShardMap& map) const {
@@ -550,14 +550,14 @@ inline bool Placement::recover(GroupId id) {
   const Membership& membership = environment_.membership;
   shard.wants_recovery = false;
   if (!map_ || !shard.has_replica || members == raft::Configuration{{self()}, {}, {}}) return false;
-  bool are_fenced = true;
+  bool are_others_fenced = true;
   for (const auto& [node, info] : membership.record()->members) {
     if (node == self() || !members.has(node) || info.state != MemberState::kActive) continue;
     if (environment_.status_of(node) && !shard.replica_reports.contains(node)) continue;
     if (!is_leaving(node) || environment_.can_reach(node)) return false;
-    are_fenced = are_fenced && membership.is_fenced(info.incarnation);
+    are_others_fenced = are_others_fenced && membership.is_fenced(info.incarnation);
   }
-  shard.wants_recovery = !are_fenced || map_entry(id)->survivor != self();
+  shard.wants_recovery = !are_others_fenced || map_entry(id)->survivor != self();
   if (!shard.wants_recovery) shard.replica->recover_alone();
   return !shard.wants_recovery;
 }
@@ -579,7 +579,7 @@ inline void Placement::reconcile_members(Replica& replica) {
   std::ranges::set_difference(wanted, voters, std::back_inserter(added));
   if (raft.configuration().learners != added) return (void)replica.change_members(voters, added);
   if (voters == wanted) return;
-  std::vector<NodeId> ready = ready_members(raft, shard.id(), required);
+  std::vector<NodeId> ready = members_ready_to_vote(raft, shard.id(), required);
   std::erase_if(ready, [&](NodeId node) { return !has(wanted, node); });
   if (!std::ranges::includes(ready, added) || ready.size() < raft::majority_of(wanted.size()))
     return;
@@ -601,9 +601,10 @@ inline NodeId Placement::leader_by_priority(const Replica& replica, NodeId prefe
   std::erase_if(nodes, [&](NodeId node) {
     return node != self() && (!environment_.can_reach(node) || !replica.can_take_over(node));
   });
-  const std::vector<NodeId> best = priorities_.best_of(std::move(nodes));
+  const std::vector<NodeId> best = leader_priorities_.highest_priority_nodes(std::move(nodes));
   if (best.empty() || has(best, preferred) ||
-      std::min(priorities_.of(preferred), priorities_.of(self())) >= priorities_.of(best.front()))
+      std::min(leader_priorities_.of(preferred), leader_priorities_.of(self())) >=
+          leader_priorities_.of(best.front()))
     return preferred;
   return best[replica.is_placed() ? replica.group().value % best.size() : 0];
 }
@@ -629,8 +630,8 @@ inline NodeId Placement::well_connected_voter(const Replica& replica) const {
 
 // Returns the members that are ready to vote, sorted by id. A member is ready if its log reaches
 // `required` and it has applied the shard's configuration and the system group's log.
-inline std::vector<NodeId> Placement::ready_members(const raft::Raft& raft, GroupId id,
-                                                    Index required) const {
+inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& raft, GroupId id,
+                                                            Index required) const {
   std::vector<NodeId> ready = {self()};
   for (const raft::PeerStatus& peer : raft.peers()) {
     const std::optional<NodeStatus> status = environment_.status_of(peer.id);
@@ -667,7 +668,7 @@ inline void Placement::heard(NodeId from, const NodeStatus& status) {
   status.disk_low ? void(low_disk_nodes_.insert(from)) : void(low_disk_nodes_.erase(from));
   if (status.move) note_move_report(*status.move);
   reachable_nodes_by_peer_[from] = status.reached;
-  priorities_.heard(from, status);
+  leader_priorities_.heard(from, status);
   const auto system = std::ranges::find(status.groups, kSystemGroup, &GroupStatus::group);
   if (system == status.groups.end()) return;
   for (Shard& shard : shards_) {

@@ -100,18 +100,18 @@ class LeaderPriorities {
         !status.is_stopping && !status.disk_low && !status.has_cut_link && !status.disk_has_stalled;
     nodes_[node] = {status.leader_priority != 0 ? status.leader_priority : kDefaultLeaderPriority,
                     can_lead};
-    are_unequal_ = std::ranges::any_of(
+    have_unequal_priorities_ = std::ranges::any_of(
         nodes_, [&](const auto& other) { return other.second.priority != of(node); });
   }
   // Returns whether the nodes have different leader priorities.
-  [[nodiscard]] bool are_unequal() const { return are_unequal_; }
+  [[nodiscard]] bool are_unequal() const { return have_unequal_priorities_; }
   // Returns the leader priority of `node`, or the default if it has reported none.
   [[nodiscard]] std::uint32_t of(NodeId node) const {
     const auto found = nodes_.find(node);
     return found == nodes_.end() ? kDefaultLeaderPriority : found->second.priority;
   }
   // Returns those of the `candidates` that can lead and have the highest priority.
-  [[nodiscard]] std::vector<NodeId> best_of(std::vector<NodeId> candidates) const {
+  [[nodiscard]] std::vector<NodeId> highest_priority_nodes(std::vector<NodeId> candidates) const {
     std::erase_if(candidates, [this](NodeId node) {
       return !nodes_.contains(node) || !nodes_.at(node).can_lead;
     });
@@ -128,7 +128,7 @@ class LeaderPriorities {
   };
 
   std::map<NodeId, NodePriority> nodes_;
-  bool are_unequal_ = false;
+  bool have_unequal_priorities_ = false;
 };
 
 // Transfers the leadership of shards to their preferred leaders.

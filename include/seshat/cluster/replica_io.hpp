@@ -121,7 +121,7 @@ struct Outcome {
 
 // Decodes a result of wire_number_of() into `outcome`, whose `kind` and `reply` must already be
 // set. `type` is the type of the operation that produced the outcome.
-inline void set_wire_number(Outcome& outcome, std::int64_t number, OperationType type) {
+inline void decode_wire_number(Outcome& outcome, std::int64_t number, OperationType type) {
   using Kind = Outcome::Kind;
   if (number == 0 || outcome.kind <= Kind::kInteger) {
     outcome.integer = number;

@@ -264,7 +264,7 @@ class SnapshotExchange final : public SnapshotSender {
   // Starts building a snapshot. `on_result`, if set, receives the result before the snapshot is
   // sent to the members that wait for it.
   void start_build(GroupId group, const BuildCallback& on_result) {
-    building_groups_.insert(group);
+    groups_building_snapshot_.insert(group);
     const ClusterMembership membership =
         environment_.membership.record().value_or(ClusterMembership{});
     environment_.store.build_snapshot(
@@ -311,7 +311,7 @@ class SnapshotExchange final : public SnapshotSender {
     const bool used =
         std::any_of(outgoing_transfers_.begin(), outgoing_transfers_.end(),
                     [&](const auto& sending) { return sending.first.first == group; });
-    if (!used && !building_groups_.contains(group)) remove_newest_snapshot(group);
+    if (!used && !groups_building_snapshot_.contains(group)) remove_newest_snapshot(group);
   }
   void remove_newest_snapshot(GroupId group) {
     const auto newest = environment_.store.newest_snapshot(group);
@@ -366,7 +366,7 @@ class SnapshotExchange final : public SnapshotSender {
   std::map<GroupAndPeer, LogHold> log_holds_;
   std::map<GroupAndPeer, std::uint64_t> failure_counts_;  // failed transfers since the last success
   std::map<GroupId, std::set<NodeId>> waiting_peers_;  // peers that wait for a snapshot to be built
-  std::multiset<GroupId> building_groups_;
+  std::multiset<GroupId> groups_building_snapshot_;
   std::map<GroupId, Index> pinned_snapshots_;  // snapshots that an administrator requested
   std::map<GroupId, std::uint64_t> snapshot_used_at_ms_;  // when the newest snapshot was last used
 
@@ -466,12 +466,12 @@ inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
     return begin_transfer(group, peer, *newest);
   }
   waiting_peers_[group].insert(peer);
-  if (!building_groups_.contains(group)) start_build(group, nullptr);
+  if (!groups_building_snapshot_.contains(group)) start_build(group, nullptr);
 }
 
 inline void SnapshotExchange::on_snapshot_built(GroupId group,
                                                 const Result<SnapshotMetadata>& snapshot) {
-  building_groups_.erase(building_groups_.find(group));
+  groups_building_snapshot_.erase(groups_building_snapshot_.find(group));
   const std::set<NodeId> peers = std::exchange(waiting_peers_[group], {});
   if (snapshot) {
     snapshot_used_at_ms_[group] = environment_.clock.now_ms();
@@ -577,7 +577,7 @@ inline void SnapshotExchange::remove_idle_snapshots() {
   if (environment_.store.disk_nearly_low()) release_unused_snapshots();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   for (const auto& [group, replica] : replicas_) {
-    const bool used = building_groups_.contains(group) ||
+    const bool used = groups_building_snapshot_.contains(group) ||
                       std::any_of(outgoing_transfers_.begin(), outgoing_transfers_.end(),
                                   [id = group](const auto& sending) {
                                     return sending.first.first == id && !sending.second.retry_at_ms;
@@ -753,7 +753,7 @@ inline void SnapshotExchange::drop_replica(GroupId group) {
       !find(group)->raft().is_empty()) {
     drop_incoming_snapshot(group);
   }
-  if (incoming_transfers_.contains(group) || building_groups_.contains(group)) return;
+  if (incoming_transfers_.contains(group) || groups_building_snapshot_.contains(group)) return;
   // Pause between deletions of replicas. Each deletion briefly stops the writes of all groups, so
   // many in a row would look like a stalled disk.
   if (!replica_drops_.empty())

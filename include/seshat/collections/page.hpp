@@ -108,7 +108,7 @@ class ByteReader {
   // Reads the next varint.
   [[nodiscard]] std::uint64_t number() {
     if (position_ == end_ || static_cast<unsigned char>(*position_) >= 0x80)
-      return multibyte_number();
+      return read_multibyte_varint();
     return static_cast<unsigned char>(*position_++);
   }
   // Reads a varint, and fails if it does not fit in 32 bits.
@@ -126,7 +126,7 @@ class ByteReader {
   }
 
  private:
-  [[nodiscard]] std::uint64_t multibyte_number() {
+  [[nodiscard]] std::uint64_t read_multibyte_varint() {
     std::uint64_t number = 0;
     for (int shift = 0; shift < 64 && position_ != end_; shift += 7) {
       const auto byte = static_cast<unsigned char>(*position_++);

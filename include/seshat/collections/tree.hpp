@@ -141,7 +141,8 @@ class Tree {
   // assembled in `storage`.
   [[nodiscard]] Element load_element(const Entry& entry, std::string& storage);
 
-  [[nodiscard]] Entry make_entry(std::string_view key, std::string_view value, std::uint64_t row);
+  [[nodiscard]] Entry make_leaf_entry(std::string_view key, std::string_view value,
+                                      std::uint64_t row);
   // Inserts an element at the position that the last search has left in `path_`.
   void insert_at_path(std::string_view key, std::string_view value);
   // Replaces the value of the element that `path_` points to.
@@ -198,7 +199,7 @@ class Tree {
   std::uint64_t rank_ = 0;
   // Whether the last search has found its key.
   bool is_found_ = false;
-  bool is_after_find_ = false;                 // whether path_ is still that of the last find()
+  bool is_path_from_last_find_ = false;        // whether path_ is still that of the last find()
   std::forward_list<std::string> separators_;  // separator keys created by the current change
   std::string page_buffer_;
   std::string element_buffer_;   // holds an element that was read from its overflow row
@@ -289,7 +290,7 @@ inline int Tree::compare(const Entry& entry, std::string_view key) {
 inline bool Tree::descend_to_key(std::string_view key) {
   if (root_.page == 0) path_.clear();
   rank_ = 0;
-  is_found_ = is_after_find_ = false;
+  is_found_ = is_path_from_last_find_ = false;
   for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
     if (!load_level(level, number)) return false;
     Node& node = path_[level];
@@ -321,7 +322,7 @@ inline void Tree::find_in_leaf(std::string_view key) {
 // Searches for `key`. It reuses the leaf of the preceding find() if possible, so ascending searches
 // read each leaf once, and a change after find() needs no read.
 inline bool Tree::seek(std::string_view key) {
-  if (!std::exchange(is_after_find_, false) || path_.empty()) return descend_to_key(key);
+  if (!std::exchange(is_path_from_last_find_, false) || path_.empty()) return descend_to_key(key);
   const std::vector<Entry>& entries = path_.back().page.entries;
   if (compare(entries.front(), key) > 0 || compare(entries.back(), key) < 0) {
     return descend_to_key(key);
@@ -335,7 +336,7 @@ inline bool Tree::seek(std::string_view key) {
 inline bool Tree::descend_to_rank(std::uint64_t rank) {
   if (root_.page == 0) path_.clear();
   rank_ = rank;
-  is_found_ = is_after_find_ = false;
+  is_found_ = is_path_from_last_find_ = false;
   for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
     if (!load_level(level, number)) return false;
     Node& node = path_[level];
@@ -355,8 +356,8 @@ inline bool Tree::descend_to_rank(std::uint64_t rank) {
 }
 
 inline Tree::Position Tree::find(std::string_view key) {
-  is_after_find_ = seek(key);
-  return is_after_find_ ? Position{rank_, is_found_} : Position{};
+  is_path_from_last_find_ = seek(key);
+  return is_path_from_last_find_ ? Position{rank_, is_found_} : Position{};
 }
 
 inline Element Tree::element() {
@@ -412,7 +413,8 @@ bool Tree::visit_page(std::uint64_t number, std::uint64_t first, std::uint64_t c
 // ---- Changing -----------------------------------------------------------------------------------
 
 // Builds a leaf entry. Writes a large element to the overflow row `row` (0: allocates a new row).
-inline Entry Tree::make_entry(std::string_view key, std::string_view value, std::uint64_t row) {
+inline Entry Tree::make_leaf_entry(std::string_view key, std::string_view value,
+                                   std::uint64_t row) {
   if (key.size() + value.size() <= kMaxInlineBytes) {
     if (row != 0) rows_.erase(row);
     return small_element(key, value);
@@ -447,7 +449,7 @@ inline bool Tree::erase(std::string_view key) {
 }
 
 inline void Tree::insert_at_path(std::string_view key, std::string_view value) {
-  const Entry entry = make_entry(key, value, 0);
+  const Entry entry = make_leaf_entry(key, value, 0);
   if (path_.empty()) {
     Node& leaf = extend_path();
     leaf.number = root_.page = rows_.allocate();
@@ -462,7 +464,7 @@ inline void Tree::replace_at_path(std::string_view value) {
   Entry& entry = leaf.page.entries[leaf.at];
   const std::string_view key = load_element(entry, replace_buffer_).key;
   if (rows_.failed()) return;
-  entry = make_entry(key, value, entry.row);
+  entry = make_leaf_entry(key, value, entry.row);
   rebalance(0);
 }
 
@@ -513,12 +515,12 @@ inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
       ++done;
       if (has_value(entries[leaf.at], value)) continue;
       size -= size_bytes(entries[leaf.at], true);
-      entries[leaf.at] = make_entry(key, value, entries[leaf.at].row);
+      entries[leaf.at] = make_leaf_entry(key, value, entries[leaf.at].row);
       size += size_bytes(entries[leaf.at], true);
       is_changed = true;
     } else {
       entries.insert(entries.begin() + static_cast<std::ptrdiff_t>(leaf.at),
-                     make_entry(key, value, 0));
+                     make_leaf_entry(key, value, 0));
       size += size_bytes(entries[leaf.at], true);
       ++done;
       ++added;
@@ -549,7 +551,7 @@ inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
   std::vector<Entry> added;
   for (const auto& [key, value] : elements) {
     if (!added.empty() && size > kSplitAboveBytes) break;
-    added.push_back(make_entry(key, value, 0));
+    added.push_back(make_leaf_entry(key, value, 0));
     size += size_bytes(added.back(), true);
   }
   std::vector<Entry>& entries = leaf.page.entries;
@@ -740,7 +742,7 @@ inline void Tree::collapse_root() {
 
 inline void Tree::erase_range(std::uint64_t first, std::uint64_t count) {
   if (first >= root_.count || count == 0) return;
-  is_after_find_ = false;
+  is_path_from_last_find_ = false;
   count = std::min(count, root_.count - first);
   if (count == 1) {
     if (descend_to_rank(first) && is_found_) erase_at_path();

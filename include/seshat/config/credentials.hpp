@@ -67,9 +67,9 @@ using ReloadSettings = std::function<Settings()>;
 
 namespace credentials_detail {
 
-class Loader {
+class CredentialsLoader {
  public:
-  explicit Loader(Settings& settings)
+  explicit CredentialsLoader(Settings& settings)
       : command_line_(settings.line),
         config_(command_line_.config),
         credentials_(settings.credentials) {}
@@ -278,7 +278,7 @@ inline Settings load_settings(const Arguments& arguments, const Environment& env
   const bool needs_credentials =
       line.action == CommandLine::Action::kRun || line.action == CommandLine::Action::kCheckConfig;
   if (!needs_credentials) return settings;
-  credentials_detail::Loader(settings).load(check_acl_file);
+  credentials_detail::CredentialsLoader(settings).load(check_acl_file);
   if (!line.problems.empty()) line.action = CommandLine::Action::kRefuse;
   return settings;
 }

@@ -47,7 +47,8 @@ struct FileShares {
 
 namespace file_shares_detail {
 
-inline constexpr FileShares kMaxShares{.store = 1024, .peers = 256, .http = 256, .closing = 512};
+inline constexpr FileShares kMaxFileShares{
+    .store = 1024, .peers = 256, .http = 256, .closing = 512};
 
 // Returns how many files the process itself needs: standard streams, listening sockets, and the
 // descriptors of event loops and gRPC.
@@ -67,16 +68,16 @@ inline constexpr FileShares kMaxShares{.store = 1024, .peers = 256, .http = 256,
 // if the total then exceeds a very low `limit`.
 [[nodiscard]] inline FileShares file_shares(const Config& config,
                                             std::size_t limit = open_file_limit()) {
-  using file_shares_detail::kMaxShares;
+  using file_shares_detail::kMaxFileShares;
   constexpr std::size_t kMinShare = 4;
   const std::size_t available = limit - std::min(limit, file_shares_detail::program_files(config));
   FileShares shares;
   const std::size_t min_store_files = std::min(FileShares::kSafeStoreFiles, available / 5 * 3 + 2);
-  shares.store = std::clamp(available / 8 * 3, min_store_files, kMaxShares.store);
+  shares.store = std::clamp(available / 8 * 3, min_store_files, kMaxFileShares.store);
   if (config.listens_for_peers())
-    shares.peers = std::clamp(available / 8, 3 * kMinShare, kMaxShares.peers);
-  shares.http = std::clamp(available / 16, kMinShare, kMaxShares.http);
-  shares.closing = std::clamp(available / 16, kMinShare, kMaxShares.closing);
+    shares.peers = std::clamp(available / 8, 3 * kMinShare, kMaxFileShares.peers);
+  shares.http = std::clamp(available / 16, kMinShare, kMaxFileShares.http);
+  shares.closing = std::clamp(available / 16, kMinShare, kMaxFileShares.closing);
   shares.sql = std::min(file_shares_detail::sql_files(config), available / 4);
   shares.clients =
       std::max(available - std::min(available, shares.total_without_clients()), kMinShare);
@@ -88,7 +89,7 @@ inline constexpr FileShares kMaxShares{.store = 1024, .peers = 256, .http = 256,
 [[nodiscard]] inline std::size_t reserve_files(const Config& config, std::size_t clients) {
   raise_file_limit(file_shares_detail::program_files(config) +
                    file_shares_detail::sql_files(config) +
-                   file_shares_detail::kMaxShares.total_without_clients() + clients);
+                   file_shares_detail::kMaxFileShares.total_without_clients() + clients);
   return std::min(clients, file_shares(config).clients);
 }
 

@@ -349,15 +349,15 @@ using Choices = std::array<std::string_view, kCount>;
 inline constexpr Choices<0> kNoChoices = {};
 inline constexpr Choices<2> kProfiles = {"default", "applications"};
 inline constexpr Choices<2> kReadModes = {"lease", "read-index"};
-inline constexpr Choices<2> kMovedReplies = {"redis", "leader-id"};
-inline constexpr Choices<2> kModes = {"auto", "cluster"};
+inline constexpr Choices<2> kMovedFormats = {"redis", "leader-id"};
+inline constexpr Choices<2> kClientModes = {"auto", "cluster"};
 inline constexpr Choices<3> kOnFollower = {"redirect", "forward", "auto"};
 inline constexpr Choices<3> kFollowerReads = {"linearizable", "stale", "off"};
 inline constexpr Choices<2> kOnUnknownOutcome = {"error", "disconnect"};
 inline constexpr Choices<3> kTlsAuthClients = {"no", "optional", "yes"};
 inline constexpr Choices<3> kSqlTls = {"no", "optional", "required"};
 inline constexpr Choices<4> kLogLevels = {"debug", "info", "warn", "error"};
-inline constexpr Choices<5> kPartLevels = {"default", "debug", "info", "warn", "error"};
+inline constexpr Choices<5> kComponentLogLevels = {"default", "debug", "info", "warn", "error"};
 inline constexpr Choices<2> kLogFormats = {"text", "json"};
 
 // Returns the section that contains a field, for example config.raft for &Config::Raft::lease_ms.
@@ -536,12 +536,12 @@ inline constexpr auto kKeys = std::to_array<Key>({
     integer<&Config::Raft::snapshot_max_mb_per_sec>(
         "raft.snapshot_max_mb_per_sec", 0, kMebi, "MB/s",
         "speed of sending a snapshot to one member; 0: no limit"),
-    row<&Config::Client::moved, kMovedReplies>(
+    row<&Config::Client::moved, kMovedFormats>(
         "client.moved", "what MOVED contains: the address or the id of the leader"),
     row<&Config::Client::on_follower, kOnFollower>(
         "client.on_follower", "what a follower does with commands for the leader"),
-    row<&Config::Client::mode, kModes>("client.mode",
-                                       "\"cluster\": never call this node standalone"),
+    row<&Config::Client::mode, kClientModes>("client.mode",
+                                             "\"cluster\": never call this node standalone"),
     row<&Config::Client::follower_reads, kFollowerReads>("client.follower_reads",
                                                          "reads on a follower after READONLY"),
     row<&Config::Client::on_unknown_outcome, kOnUnknownOutcome>(
@@ -611,14 +611,14 @@ inline constexpr auto kKeys = std::to_array<Key>({
     row<&Config::Log::level, kLogLevels>("log.level", "the lowest level that is logged",
                                          KeyType::kChoice, "--log-level"),
     row<&Config::Log::format, kLogFormats>("log.format", "the format of log lines"),
-    row<&Config::Log::server_level, kPartLevels>("log.server_level",
-                                                 "the level for clients and settings"),
-    row<&Config::Log::node_level, kPartLevels>("log.node_level",
-                                               "the level for leaders and the disk"),
-    row<&Config::Log::cluster_level, kPartLevels>("log.cluster_level",
-                                                  "the level for members and snapshots"),
-    row<&Config::Log::peer_level, kPartLevels>("log.peer_level",
-                                               "the level for connections of nodes"),
+    row<&Config::Log::server_level, kComponentLogLevels>("log.server_level",
+                                                         "the level for clients and settings"),
+    row<&Config::Log::node_level, kComponentLogLevels>("log.node_level",
+                                                       "the level for leaders and the disk"),
+    row<&Config::Log::cluster_level, kComponentLogLevels>("log.cluster_level",
+                                                          "the level for members and snapshots"),
+    row<&Config::Log::peer_level, kComponentLogLevels>("log.peer_level",
+                                                       "the level for connections of nodes"),
     integer<&Config::Trace::one_in>("trace.one_in", 0, 1'000'000'000, "requests",
                                     "trace one of this many requests; 0: none"),
     integer<&Config::Trace::slower_than_ms>("trace.slower_than_ms", 0, kMaxTimeMs, "ms",
@@ -765,8 +765,8 @@ inline std::optional<std::string> why_invalid(const Key& key, const Value& value
 
 namespace detail {
 
-[[nodiscard]] inline std::string show_entries(const auto& entries, const auto& id,
-                                              const auto& address) {
+[[nodiscard]] inline std::string format_id_address_list(const auto& entries, const auto& id,
+                                                        const auto& address) {
   std::string text;
   for (const auto& entry : entries) {
     if (!text.empty()) text += ',';
@@ -786,10 +786,10 @@ inline std::string show(const Value& value) {
     return quoted;
   }
   if (const auto* members = std::get_if<Members>(&value)) {
-    return detail::show_entries(
+    return detail::format_id_address_list(
         *members, [](const auto& m) { return m.id; }, [](const auto& m) { return m.addr; });
   }
-  return detail::show_entries(
+  return detail::format_id_address_list(
       std::get<DialOverrides>(value), [](const auto& d) { return d.first; },
       [](const auto& d) { return d.second; });
 }

@@ -174,20 +174,20 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
   std::size_t depth = 0;
   // The last character that is neither blank nor in a comment. A newline counts only outside of
   // brackets.
-  char previous = '\n';
+  char previous_char = '\n';
   for (std::size_t i = text.starts_with("\xEF\xBB\xBF") ? 3 : 0; i < text.size(); ++i) {
     const char c = text[i];
     if (c == '#') i = std::min(text.find('\n', i), text.size()) - 1;
-    if (c == '\n' && depth == 0) previous = c;
+    if (c == '\n' && depth == 0) previous_char = c;
     if (c == '#' || c == '\n' || kBlanks.find(c) != std::string_view::npos) continue;
-    const bool opens_section = c == '[' && depth == 0 && previous == '\n';
+    const bool opens_section = c == '[' && depth == 0 && previous_char == '\n';
     if (opens_section && !is_section_named(text, i)) return i;
-    if (c == '}' && (previous == '[' || previous == ',')) return i;
+    if (c == '}' && (previous_char == '[' || previous_char == ',')) return i;
     if (!is_ascii(c) || is_date_without_time(text.substr(i))) return i;
     if (c == '"' || c == '\'') i = end_of_string(text, i) - 1;
     if ((c == '[' || c == '{') && !opens_section) ++depth;
     if ((c == ']' || c == '}') && depth > 0) --depth;
-    previous = c;
+    previous_char = c;
   }
   return std::string_view::npos;
 }

@@ -57,7 +57,7 @@ struct RatioRule {
   bool is_strict = false;
 };
 
-inline constexpr auto kLimits = std::to_array<RatioRule>({
+inline constexpr auto kRatioRules = std::to_array<RatioRule>({
     {"raft.heartbeat_interval_ms", "raft.election_timeout_min_ms", 50},
     {"raft.heartbeat_interval_ms", "raft.lease_ms", 100, true},
     {"raft.election_timeout_min_ms", "raft.election_timeout_max_ms"},
@@ -120,7 +120,7 @@ class RuleCheck {
 
   // Checks all rules, and returns those that the configuration violates.
   [[nodiscard]] std::vector<BrokenRule> run() {
-    for (const RatioRule& limit : kLimits) check_limit(limit);
+    for (const RatioRule& limit : kRatioRules) check_ratio_rule(limit);
     check_profile();
     check_joining();
     check_ports();
@@ -177,9 +177,9 @@ class RuleCheck {
            std::ranges::count(kApplicationSettings, path, &ProfileSetting::path) != 0;
   }
 
-  void check_limit(const RatioRule& limit) {
+  void check_ratio_rule(const RatioRule& limit) {
     const std::int64_t left = number(limit.left);
-    // This cannot overflow with the ranges of the settings in kLimits.
+    // This cannot overflow with the ranges of the settings in kRatioRules.
     const std::int64_t bound = number(limit.right) * limit.percent / 100;
     if (left < bound || (left == bound && !limit.is_strict)) return;
     std::string what = limit.is_strict ? "must be less than " : "must be at most ";
@@ -571,21 +571,21 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
     const std::uint64_t others_mb = detail::memory_without_row_cache_mb(config);
     row_cache.value_mb = std::min(shares.row_cache_mb, memory_mb - std::min(memory_mb, others_mb));
   }
-  std::vector<BrokenRule> lowered;
+  std::vector<BrokenRule> warnings;
   const bool fits = detail::memory_without_row_cache_mb(config) + row_cache.value_mb <= memory_mb;
-  if (fits || given.contains("storage.memory_mb")) return lowered;
+  if (fits || given.contains("storage.memory_mb")) return warnings;
   for (const Share& share : {row_cache, block_cache, raft_log}) {
     const std::uint64_t set_mb = share.value_mb;
     share.value_mb =
         given.contains(share.key) ? std::min(set_mb, share.default_mb) : share.default_mb;
     if (share.value_mb >= set_mb) continue;
-    lowered.push_back({BrokenRule::Severity::kWarning, std::string(share.key), "",
-                       std::to_string(set_mb),
-                       "does not fit into the memory of this node, " + std::to_string(memory_mb) +
-                           " MB: " + std::to_string(share.value_mb) +
-                           " MB are used. Set storage.memory_mb to give the node more"});
+    warnings.push_back({BrokenRule::Severity::kWarning, std::string(share.key), "",
+                        std::to_string(set_mb),
+                        "does not fit into the memory of this node, " + std::to_string(memory_mb) +
+                            " MB: " + std::to_string(share.value_mb) +
+                            " MB are used. Set storage.memory_mb to give the node more"});
   }
-  return lowered;
+  return warnings;
 }
 
 // Returns all rules that `config` violates. Each single value must have passed why_invalid(). Call

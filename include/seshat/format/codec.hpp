@@ -370,10 +370,10 @@ inline Result<NodeIdentity> decode_identity(std::string_view bytes) {
 // ---- Operations ---------------------------------------------------------------------------------
 
 inline std::string encode(const Operation& operation) {
-  constexpr std::size_t kArgumentHeadBytes = 6;
+  constexpr std::size_t kArgumentOverheadBytes = 6;
   std::size_t size_hint = kRecordHeadBytes + operation.permissions.size();
   for (const std::string_view argument : operation.arguments) {
-    size_hint += kArgumentHeadBytes + argument.size();
+    size_hint += kArgumentOverheadBytes + argument.size();
   }
   std::string out;
   append(out, operation, size_hint);

@@ -248,19 +248,19 @@ class DatabaseNumbers {
   // Begins a seqlock write if `next` changes any database id. Call this function before the batch's
   // rows become visible.
   void begin_renumbering(const DatabaseStates& next) {
-    if (version_ % 2 == 0 && has_other_numbers(next)) ++version_;
+    if (version_ % 2 == 0 && have_database_numbers_changed(next)) ++version_;
   }
   // Stores the new database ids, and ends the seqlock write. Call this function once the batch's
   // rows are visible.
   void publish(const DatabaseStates& databases) {
-    if (version_ % 2 == 0 && !has_other_numbers(databases)) return;
+    if (version_ % 2 == 0 && !have_database_numbers_changed(databases)) return;
     if (version_ % 2 == 0) ++version_;
     set(databases);
     ++version_;
   }
 
  private:
-  [[nodiscard]] bool has_other_numbers(const DatabaseStates& databases) const {
+  [[nodiscard]] bool have_database_numbers_changed(const DatabaseStates& databases) const {
     std::uint32_t changes = 0;
     databases.for_each([&](std::uint32_t i, const DatabaseState& state) {
       changes |= numbers_[i] ^ state.number;

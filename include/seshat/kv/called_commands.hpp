@@ -49,14 +49,14 @@ class CalledCommands {
     if (count == counts_.end()) count = counts_.insert(count, {command});
     ++count->calls;
     count->failed += has_failed ? 1 : 0;
-    if (!is_monitored_ || monitor_lines_.size() >= kMaxMonitorBytes) return;
+    if (!is_monitored_ || monitor_lines_.size() >= kMaxMonitorOutputBytes) return;
     monitor_lines_ += std::to_string(database);
     for (const std::string_view word : args.first(std::min(args.size(), kMaxArguments))) {
       append_c_string(monitor_lines_ += ' ', word.substr(0, kMaxArgumentBytes));
       if (word.size() > kMaxArgumentBytes) monitor_lines_.insert(monitor_lines_.size() - 1, "...");
     }
     monitor_lines_ += args.size() > kMaxArguments ? " \"...\"\n" : "\n";
-    if (monitor_lines_.size() >= kMaxMonitorBytes)
+    if (monitor_lines_.size() >= kMaxMonitorOutputBytes)
       monitor_lines_ += "0 \"... (further calls are not shown)\"\n";
   }
 
@@ -65,7 +65,7 @@ class CalledCommands {
   // Records that the script has read `key`, for CLIENT TRACKING. Stops tracking if there are too
   // many keys.
   void add_read(std::string_view key) {
-    tracks_keys_ = tracks_keys_ && key_lines_.size() < kMaxKeysBytes;
+    tracks_keys_ = tracks_keys_ && key_lines_.size() < kMaxTrackedKeysBytes;
     if (!tracks_keys_ || !read_keys_.emplace(key).second) return;
     key_lines_ += '@';
     for (const char byte : key) append_hex(key_lines_, static_cast<unsigned char>(byte), 2);
@@ -133,8 +133,8 @@ class CalledCommands {
  private:
   // The first line of report() if the report lists the keys that were read.
   static constexpr std::string_view kTrackedKeysMarker = "!keys\n";
-  static constexpr std::size_t kMaxKeysBytes = 256 << 10;
-  static constexpr std::size_t kMaxMonitorBytes = 64 << 10;
+  static constexpr std::size_t kMaxTrackedKeysBytes = 256 << 10;
+  static constexpr std::size_t kMaxMonitorOutputBytes = 64 << 10;
   static constexpr std::size_t kMaxArguments = 32;
   static constexpr std::size_t kMaxArgumentBytes = 128;
 

@@ -57,7 +57,7 @@ inline std::vector<std::string_view> flag_names(const Command& command) {
 // tip, because clients do that by default.
 // See https://redis.io/docs/latest/develop/reference/command-tips/
 inline std::vector<std::string> tips(const Command& command) {
-  constexpr std::array<std::string_view, 8> kMerges = {
+  constexpr std::array<std::string_view, 8> kResponsePolicies = {
       "all_succeeded", "one_succeeded", "agg_sum", "agg_logical_and", "", "", "special", "special"};
   const Reach reach = command.reach;
   const bool is_for_all =
@@ -66,7 +66,7 @@ inline std::vector<std::string> tips(const Command& command) {
   const std::string split = command.merge == ReplyMerge::kCursor ? "special"
                             : is_for_all                         ? "all_shards"
                                                                  : "multi_shard";
-  const std::string merge(kMerges[static_cast<std::size_t>(command.merge)]);
+  const std::string merge(kResponsePolicies[static_cast<std::size_t>(command.merge)]);
   if (merge.empty()) return {"request_policy:" + split};
   return {"request_policy:" + split, "response_policy:" + merge};
 }

@@ -303,7 +303,7 @@ class Input {
 inline bool is_valid(Input& input, std::size_t size_bytes, std::uint64_t version,
                      std::uint64_t max_value_size_bytes) {
   constexpr std::uint64_t kBaseSizeLimitBytes = 64ULL << 20;
-  constexpr std::size_t kElementHeadBytes = 4;
+  constexpr std::size_t kBytesAddedPerElement = 4;
   const std::uint64_t max_total_bytes =
       kBaseSizeLimitBytes + 4 * (size_bytes + max_value_size_bytes);
   std::uint64_t total_bytes = 0;
@@ -315,7 +315,7 @@ inline bool is_valid(Input& input, std::size_t size_bytes, std::uint64_t version
     count = 0;
     for (backup::Element element; elements.next(element); ++count) {
       longest_bytes = std::max(longest_bytes, element.longest_bytes());
-      total_bytes += element.name.size() + element.value.size() + kElementHeadBytes;
+      total_bytes += element.name.size() + element.value.size() + kBytesAddedPerElement;
       if (total_bytes > max_total_bytes) return false;
     }
   } else {

@@ -259,7 +259,7 @@ class Keyspace {
   // ---- For moves and transactions over several shards (kv/shards/)
   // Returns access to the rows that is not charged to the entry's budget.
   [[nodiscard]] Batch& unlimited_rows() { return batch_; }
-  void report_to(KeyObserver& observer) { observer_ = &observer; }
+  void report_to(KeyObserver& observer) { key_observer_ = &observer; }
   // Sets the tag that new collection ids contain. Collections keep their ids when they move, so a
   // shard that has received keys uses its group id as the tag, to keep the ids unique.
   void set_collection_id_tag(std::uint64_t tag) { collection_id_tag_ = tag; }
@@ -275,7 +275,7 @@ class Keyspace {
     load(key);
     if (has_row_ && may_expire(value_)) schedule_expiry_scan(due_ms(value_));
   }
-  void report_all_changed() {
+  void report_all_keys_changed() {
     if (gain_reports_ != nullptr) gain_reports_->mark_all_changed();
     if (changed_keys_ != nullptr) changed_keys_->add_all();
   }
@@ -413,7 +413,7 @@ class Keyspace {
   std::uint64_t random_seed_ = index_.value;
   // The high bits of new collection ids, which keep the ids unique across shards.
   std::uint64_t collection_id_tag_ = 0;
-  KeyObserver* observer_ = nullptr;
+  KeyObserver* key_observer_ = nullptr;
   // The selected database: its index for SELECT, and its internal number, which row keys contain
   std::uint32_t database_ = 0;
   std::uint32_t database_number_;
@@ -479,7 +479,7 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
 // ---- Keyspace -----------------------------------------------------------------------------------
 
 inline void Keyspace::load(std::string_view key) {
-  if (observer_ != nullptr) observer_->on_key(database_, key);
+  if (key_observer_ != nullptr) key_observer_->on_key(database_, key);
   if (is_key_loaded_ && key_ == key) return;
   if (key_uses_ != nullptr) key_uses_->record_access(database_number_, key);
   key_.assign(key);
@@ -680,7 +680,7 @@ inline collections::CollectionId Keyspace::new_collection(std::string_view key) 
   constexpr std::uint64_t kBytesPerCollection = 16 << 10;
   if (cluster_version() == ClusterVersion::k1_0) count_written_bytes(kBytesPerCollection);
   if (new_collection_count_ >> kOrdinalBits != 0) rows_.mark_exceeded();
-  if (observer_ != nullptr) observer_->on_key(database_, key);
+  if (key_observer_ != nullptr) key_observer_->on_key(database_, key);
   return {slot_of(key), database_number_,
           collection_id_tag_ << kTagShift | index_.value << kOrdinalBits | new_collection_count_++};
 }
@@ -697,7 +697,7 @@ inline std::uint64_t Keyspace::next_random() {
 inline bool Keyspace::rename(std::string_view from, std::string_view to) {
   const StoredValue* value = get(from);
   if (value == nullptr) return false;
-  if (observer_ != nullptr) observer_->on_rename(*value);
+  if (key_observer_ != nullptr) key_observer_->on_rename(*value);
   const std::string data(value->data);
   const std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
   const ValueType type = value->type;
@@ -747,7 +747,7 @@ inline void Keyspace::swap(std::uint32_t first, std::uint32_t second) {
   // Database 0 stores no key counts, because database_state_of() derives them from the totals.
   if (first == 0) second_counts.key_count = second_counts.expiring_count = 0;
   if (second == 0) first_counts.key_count = first_counts.expiring_count = 0;
-  report_all_changed();
+  report_all_keys_changed();
   record_key_creation();  // WATCH must treat the swapped keys as newly created
   state_.creation_before_flush = state_.last_creation;
   state_.databases[first] = second_counts;

@@ -26,14 +26,14 @@ inline constexpr char kScriptPrefix = '\x60';
 
 // Returns the 20 bytes of a SHA-1 that is given as hex digits, in upper or lower case.
 [[nodiscard]] inline std::optional<std::string> sha1_from_hex(std::string_view hex) {
-  constexpr std::size_t kDigits = 40;
-  constexpr std::string_view kValues = "0123456789abcdef";
-  if (hex.size() != kDigits) return std::nullopt;
+  constexpr std::size_t kSha1HexDigits = 40;
+  constexpr std::string_view kHexDigits = "0123456789abcdef";
+  if (hex.size() != kSha1HexDigits) return std::nullopt;
   std::string bytes;
   for (std::size_t i = 0; i < hex.size(); i += 2) {
-    const std::size_t high = kValues.find(to_lower(hex[i]));
-    const std::size_t low = kValues.find(to_lower(hex[i + 1]));
-    if (high == kValues.npos || low == kValues.npos) return std::nullopt;
+    const std::size_t high = kHexDigits.find(to_lower(hex[i]));
+    const std::size_t low = kHexDigits.find(to_lower(hex[i + 1]));
+    if (high == kHexDigits.npos || low == kHexDigits.npos) return std::nullopt;
     bytes += static_cast<char>(high << 4 | low);
   }
   return bytes;

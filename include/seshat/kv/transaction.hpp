@@ -183,9 +183,9 @@ class ArgumentReader {
 [[nodiscard]] inline std::vector<std::string_view> write_transaction(
     const std::vector<WatchedKey>& watched, const std::vector<CommandInDatabase>& commands,
     std::vector<std::string>& numbers) {
-  constexpr std::size_t kNumbersPerToken = 5;
+  constexpr std::size_t kNumbersPerWatchToken = 5;
   numbers.clear();
-  numbers.reserve(1 + kNumbersPerToken * watched.size() + 2 * commands.size());
+  numbers.reserve(1 + kNumbersPerWatchToken * watched.size() + 2 * commands.size());
   std::vector<std::string_view> arguments;
   const auto add = [&](std::uint64_t number) {
     arguments.push_back(numbers.emplace_back(std::to_string(number)));

@@ -459,13 +459,13 @@ inline constexpr std::size_t kMaxUserNameBytes = 1024;
 
 namespace user_store_detail {
 
-inline constexpr char kPrefix = '\x70';
+inline constexpr char kUserRowPrefix = '\x70';
 inline constexpr std::string_view kFormatVersionLine = "1\n";
 
-inline std::string user_list_key() { return {kPrefix, '\0'}; }
+inline std::string user_list_key() { return {kUserRowPrefix, '\0'}; }
 // Returns the key of the row that stores the ACL user `name`.
 inline std::string user_key(std::string_view name) {
-  return std::string{kPrefix, '\1'} + std::string(name);
+  return std::string{kUserRowPrefix, '\1'} + std::string(name);
 }
 
 // Splits the stored list of user names. A newline follows each name, because a name may be empty.

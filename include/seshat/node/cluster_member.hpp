@@ -95,11 +95,13 @@ class ClusterMember final : public Group,
 
   // ---- the event loop
   void tick() override;
-  [[nodiscard]] StateMachine& machine() override { return machine_; }
+  [[nodiscard]] StateMachine& machine() override { return state_machine_; }
   // Reloads the cluster's records after the system group's state has changed.
-  void state_changed() override { read_records(); }
+  void state_changed() override { read_membership_and_shard_map(); }
   // Adds the system group's hashes of recent writes to `status`.
-  void add_to(GroupStatus& status) const override { status.digests = machine_.digests().read(); }
+  void add_to(GroupStatus& status) const override {
+    status.digests = state_machine_.digests().read();
+  }
   // Updates this node's handshake message (Hello), and recomputes in which groups it may vote.
   void refresh_hello_and_voting();
   // Logs which members have lost Raft log entries.
@@ -130,7 +132,7 @@ class ClusterMember final : public Group,
   [[nodiscard]] bool is_connected(NodeId node) const override {
     return network_ != nullptr && network_->is_connected(node);
   }
-  [[nodiscard]] std::ptrdiff_t connected_peers() const {
+  [[nodiscard]] std::ptrdiff_t connected_peer_count() const {
     const auto& dialed = peer_statuses_.dialed();
     return std::count_if(dialed.begin(), dialed.end(),
                          [&](const auto& peer) { return is_connected(peer.first); });
@@ -273,8 +275,8 @@ class ClusterMember final : public Group,
   }
   // Makes this node the only voter of the shards named by `seshat recover --shards`.
   void recover_shards();
-  void read_records();
-  // Adopts the membership and the shard map that read_records() has read. A read error stops the
+  void read_membership_and_shard_map();
+  // Adopts the membership and the shard map that read_membership_and_shard_map() has read. A read error stops the
   // node.
   void set_records(const Result<std::optional<ClusterMembership>>& membership,
                    const Result<std::optional<ShardMap>>& shard_map);
@@ -346,7 +348,7 @@ class ClusterMember final : public Group,
   config::DialOverrides dial_overrides_ = environment_.config.cluster.dial;
   Logger logger_;
   Membership membership_;
-  SystemMachine machine_;
+  SystemMachine state_machine_;
   std::map<GroupId, Replica*> replicas_;  // the local replica of every open group
   RoutingTable routing_{founding_map(1), false};
   const std::uint64_t started_ms_ = environment_.clock.now_ms();
@@ -407,13 +409,14 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
 }
 
 inline Result<raft::Restored> ClusterMember::restore() {
-  Result<raft::Restored> restored = environment_.storage.restore(kSystemGroup, machine_);
+  Result<raft::Restored> restored = environment_.storage.restore(kSystemGroup, state_machine_);
   if (!restored) return restored;
-  if (machine_.restored_membership()) membership_.set_record(*machine_.restored_membership());
+  if (state_machine_.restored_membership())
+    membership_.set_record(*state_machine_.restored_membership());
   if (environment_.config.node.has_guessed_addr) membership_.keep_qualified_addr();
   const NodeIdentity& identity = environment_.storage.identity();
-  if (machine_.restored_shard_map())
-    placement_.set_map(with_missing_groups(*machine_.restored_shard_map()));
+  if (state_machine_.restored_shard_map())
+    placement_.set_map(with_missing_groups(*state_machine_.restored_shard_map()));
   if (placement_.map() || !identity.origin.joins())
     routing_ = RoutingTable(placement_.map().value_or(founding_map(identity.shards)));
   return restored;
@@ -741,7 +744,7 @@ inline void ClusterMember::peer_refused(NodeId peer, const HelloReply& refusal) 
 
 // Reads the membership record and the shard map in the background. Only one read runs at a time,
 // because the results of concurrent reads could arrive in the wrong order.
-inline void ClusterMember::read_records() {
+inline void ClusterMember::read_membership_and_shard_map() {
   if (is_reading_records_) {
     must_reread_records_ = true;
     return;
@@ -765,7 +768,7 @@ inline void ClusterMember::read_records() {
 inline void ClusterMember::set_records(const Result<std::optional<ClusterMembership>>& membership,
                                        const Result<std::optional<ShardMap>>& shard_map) {
   is_reading_records_ = false;
-  if (std::exchange(must_reread_records_, false)) read_records();
+  if (std::exchange(must_reread_records_, false)) read_membership_and_shard_map();
   if (!membership) return environment_.fail(membership.error().text, kDataUnsafeMessage);
   if (!shard_map) return environment_.fail(shard_map.error().text, kDataUnsafeMessage);
   if (*shard_map && *shard_map != placement_.map()) {

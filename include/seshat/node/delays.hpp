@@ -107,7 +107,7 @@ class RoundTrips {
   // now() only if the round is new.
   template <class Now>
   void sent(GroupId id, Term term, std::uint64_t round, Now now) {
-    GroupHeartbeats& group = groups_[id];
+    GroupHeartbeats& group = heartbeats_by_group_[id];
     if (group.term != term) group = GroupHeartbeats{.term = term};
     if (group.last_sent_round == round) return;
     group.last_sent_round = round;
@@ -118,8 +118,8 @@ class RoundTrips {
   void received(NodeId from, const PeerMessage& message, Now now) {
     const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.message.body);
     if (reply == nullptr || reply->round == 0) return;
-    const auto group = groups_.find(message.group);
-    if (group == groups_.end() || group->second.term != message.message.term) return;
+    const auto group = heartbeats_by_group_.find(message.group);
+    if (group == heartbeats_by_group_.end() || group->second.term != message.message.term) return;
     std::uint64_t& last_answered_round = group->second.last_answered_round[from];
     if (reply->round <= last_answered_round) return;
     last_answered_round = reply->round;
@@ -148,7 +148,7 @@ class RoundTrips {
         {};  // the last heartbeat round each peer answered
   };
 
-  std::map<GroupId, GroupHeartbeats> groups_;
+  std::map<GroupId, GroupHeartbeats> heartbeats_by_group_;
   std::map<NodeId, Histogram> histograms_by_peer_;
 };
 

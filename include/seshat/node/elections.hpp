@@ -43,7 +43,7 @@ class Elections {
       if (remote ? remote->leader != NodeId{} : has_usable_leader(replica.raft(), may_forward)) {
         leaderless_since_ms_.erase(shard->id());
       } else if (may_wait && expects_leader_soon(replica, remote)) {
-        awaited |= bit_of(shard->id());
+        awaited |= group_mask_bit(shard->id());
       }
     }
     // Remember if one group has stopped waiting for a leader while other groups still wait. The
@@ -55,7 +55,7 @@ class Elections {
   }
   // Returns whether requests for `group` are waiting for it to elect a leader.
   [[nodiscard]] bool is_awaited(GroupId group) const {
-    return (electing_groups_mask_ & bit_of(group)) != 0;
+    return (electing_groups_mask_ & group_mask_bit(group)) != 0;
   }
   // Returns whether, since the last call, requests have stopped waiting for one group's election
   // while other groups still lacked a leader.
@@ -67,7 +67,7 @@ class Elections {
   // How long requests wait for a leader, in multiples of the longest election timeout.
   static constexpr std::uint64_t kMaxWaitElectionTimeouts = 5;
 
-  [[nodiscard]] static std::uint64_t bit_of(GroupId group) {
+  [[nodiscard]] static std::uint64_t group_mask_bit(GroupId group) {
     return std::uint64_t{1} << group.value;
   }
   // Returns whether the group has a leader that can take requests. Also checks the connection to

@@ -114,7 +114,7 @@ inline void append_replication(std::string& out, const Sources& node) {
   const raft::Raft& raft = node.groups[shard].raft();
   const ClusterMember& cluster = node.cluster;
   line(out, "role", raft.is_leader() ? "master" : "slave");
-  line(out, "connected_slaves", raft.is_leader() ? cluster.connected_peers() : 0);
+  line(out, "connected_slaves", raft.is_leader() ? cluster.connected_peer_count() : 0);
   line(out, "master_repl_offset", raft.commit_index().value);
   if (!raft.is_leader()) {
     const auto leader = split_address(cluster.membership().client_addr(raft.leader()));
@@ -461,7 +461,7 @@ class View final : public NodeView {
   void append_info(std::string_view section, std::string& out) const override {
     if (section == "raft") return append_raft(out, node_);
     if (section == "clients")
-      return line(out, "cluster_connections", node_.cluster.connected_peers());
+      return line(out, "cluster_connections", node_.cluster.connected_peer_count());
     if (section == "memory") return append_memory(out, node_);
     if (section == "replication") return append_replication(out, node_);
     if (section == "persistence") return append_persistence(out, node_);

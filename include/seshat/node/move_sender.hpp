@@ -215,7 +215,7 @@ class MoveSender final : public MoveTask {
     if (own.move == move() && own.token != process_token_) return fail("its sender has restarted");
     const std::uint64_t stuck_ms = now_ms() - last_progress_ms_;
     const bool may_be_closed =
-        keys_state_ != KeysState::kOpen || (own.move == move() && own.is_closed);
+        moving_keys_state_ != KeysState::kOpen || (own.move == move() && own.is_closed);
     if (may_be_closed && stuck_ms > kMaxKeysBlockedMs)
       return fail("a shard or its sender's disk did not answer in time");
     if (stuck_ms > kMaxStuckMs && store_.leads(plan_.from) == false) fail("its sender was stuck");
@@ -251,9 +251,9 @@ class MoveSender final : public MoveTask {
       return send_next(plan_.from, {.kind = Kind::kSend,
                                     .keys = plan_.keys,
                                     .routing_epoch = store_.routing().map().rules_since});
-    if (keys_state_ == KeysState::kComplete) return end(MoveReport::State::kComplete, {});
+    if (moving_keys_state_ == KeysState::kComplete) return end(MoveReport::State::kComplete, {});
     if (!has_caught_up()) return;
-    const bool is_closed = keys_state_ == KeysState::kClosed;
+    const bool is_closed = moving_keys_state_ == KeysState::kClosed;
     if (!is_closed && !pending_rows_.empty() && pause_for_disk_space(0)) return;
     const std::size_t backlog = change_recorder_.size_bytes() / entry_size_bytes_;
     if (!is_closed && backlog >= kMaxBacklogEntries) return set_keys_closed(true);
@@ -269,7 +269,7 @@ class MoveSender final : public MoveTask {
       raft::require(ownership(plan_.from).is_closed || !ownership(plan_.from).awaits_decision(),
                     "a move is completed while its keys are open");
       if (!may_give_up_keys()) return;
-      keys_state_ = KeysState::kComplete;
+      moving_keys_state_ = KeysState::kComplete;
       send_next(plan_.to, {.kind = Kind::kComplete,
                            .keys = plan_.keys,
                            .time_ms = store_.times(plan_.from, false).state_ms});
@@ -328,7 +328,8 @@ class MoveSender final : public MoveTask {
     report_.problem.clear();
     // Count any answer from a shard as progress, even a refusal. A refusal does not stall clients:
     // while the source refuses to block the moving keys, clients can still use them.
-    if (outcome != nullptr && keys_state_ != KeysState::kComplete) last_progress_ms_ = now_ms();
+    if (outcome != nullptr && moving_keys_state_ != KeysState::kComplete)
+      last_progress_ms_ = now_ms();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
       const char* why = last_sequence_by_shard_[shard] == 1
                             ? " is busy with `seshat import --follow`, or deletes old keys"
@@ -346,8 +347,9 @@ class MoveSender final : public MoveTask {
   }
   // Tells the source shard to block or unblock client requests for the moving keys.
   void set_keys_closed(bool is_closed) {
-    raft::require(keys_state_ != KeysState::kComplete, "the keys of a complete move are reopened");
-    keys_state_ = is_closed ? KeysState::kClosed : KeysState::kOpen;
+    raft::require(moving_keys_state_ != KeysState::kComplete,
+                  "the keys of a complete move are reopened");
+    moving_keys_state_ = is_closed ? KeysState::kClosed : KeysState::kOpen;
     if (is_closed) has_queued_changed_rows_ = false;
     if (is_closed) script_scanner_.begin_pass();
     send_next(plan_.from, {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = plan_.keys});
@@ -413,7 +415,7 @@ class MoveSender final : public MoveTask {
   bool has_queued_changed_rows_ = false;
   // Whether the scan has found all collections, so that later renames need no extra reads.
   bool knows_all_collections_ = false;
-  KeysState keys_state_ = KeysState::kOpen;
+  KeysState moving_keys_state_ = KeysState::kOpen;
 };
 
 }  // namespace seshat

@@ -49,11 +49,11 @@ class RecordWriter {
         membership_.membership_proposal(node_.fresh_cluster_id, stamp_ms());
     if (next && node_.config.sql.is_restored) next->has_restored_sql = true;
     // The first shard map must exist before any node joins.
-    if (!next && !node_.placement.map()) return propose_map();
+    if (!next && !node_.placement.map()) return propose_shard_map_if_changed();
     if (!next) next = membership_.upgraded_record(node_.can_reach);
     if (!next) next = node_.changes.next_record(stamp_ms());
     if (!next) next = with_sql_founder();
-    if (!next) return propose_map();
+    if (!next) return propose_shard_map_if_changed();
     propose(OperationType::kSetMembership, codec::encode(*next));
   }
   // Bootstraps the SQL Raft group if the membership record names this node as the group's first
@@ -67,7 +67,7 @@ class RecordWriter {
   }
 
  private:
-  void propose_map() {
+  void propose_shard_map_if_changed() {
     Placement::Overrides overrides = node_.changes.overrides();
     overrides.wants_sql = node_.config.sql.enabled && membership_.has_seen_all_founders();
     const ShardMap wanted = node_.placement.wanted_map(overrides);

@@ -71,9 +71,9 @@ namespace recovery_detail {
   }
   // The survivor's shard map may have missed an entire reshard, so also check the rows and the log
   // of the first shard for signs of moved keys.
-  Ownership own;
+  Ownership ownership;
   const Survivor::Group& first = survivor.groups.at(kFirstDataGroup);
-  has_one_shard = has_one_shard && read_ownership(*first.rows, own) && own.move == 0 &&
+  has_one_shard = has_one_shard && read_ownership(*first.rows, ownership) && ownership.move == 0 &&
                   std::ranges::none_of(first.log.entries, [](const raft::Entry& entry) {
                     const Result<Operation> operation =
                         codec::decode_operation(detail::payload(entry));

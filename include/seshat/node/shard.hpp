@@ -244,10 +244,11 @@ class Shard final : public Group {
     if (!scan) return;
     environment_.storage.read_from_disk(
         id_, scan->read_mode, [this, scan = *scan](const OrderedMap& map) {
-          environment_.post([this, found = expired_keys(map, scan)] { propose_removal(found); });
+          environment_.post(
+              [this, found = expired_keys(map, scan)] { propose_expired_key_removal(found); });
         });
   }
-  void propose_removal(const ExpiredKeys& found) {
+  void propose_expired_key_removal(const ExpiredKeys& found) {
     expiry_.found(found);
     std::vector<std::string> numbers;
     for (std::size_t entry = 0; entry < found.entries(); ++entry)

@@ -54,7 +54,7 @@ class SqlMachine final : public StateMachine {
     auto outcomes =
         detail::apply_all(batch, entries, state_, digests_, kDataStateKey, options, apply);
     if (!outcomes) return outcomes;
-    batch.put(kLogKey, sql::encode(log));
+    batch.put(kWalLogKey, sql::encode(log));
     log_ = std::move(log);
     return outcomes;
   }
@@ -62,7 +62,7 @@ class SqlMachine final : public StateMachine {
   [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override {
     Result<MachineState> state = detail::read_state(map, kDataStateKey);
     if (!state) return state;
-    const auto log = detail::read_record<sql::WalLog>(map, kLogKey, sql::decode<sql::WalLog>);
+    const auto log = detail::read_record<sql::WalLog>(map, kWalLogKey, sql::decode<sql::WalLog>);
     if (!log) return log.error();
     state_ = *state;
     log_ = log->value_or(sql::WalLog{});
@@ -97,11 +97,11 @@ class SqlMachine final : public StateMachine {
   // new log.
   static void forget_database(Batch& batch, const sql::WalLog& log) {
     for (std::uint64_t piece = log.first; piece < log.next; ++piece) batch.erase(piece_key(piece));
-    batch.put(kLogKey, sql::encode(sql::WalLog{}));
+    batch.put(kWalLogKey, sql::encode(sql::WalLog{}));
   }
 
  private:
-  static constexpr std::string_view kLogKey = "\x80";
+  static constexpr std::string_view kWalLogKey = "\x80";
 
   // Returns the row key of the WAL chunk with sequence number `piece`.
   [[nodiscard]] static std::string piece_key(std::uint64_t piece) {

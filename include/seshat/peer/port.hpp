@@ -2,7 +2,7 @@
 // seshat/peer/port.hpp - accepts TCP connections on the peer port, and limits their number.
 //
 //   accept ──> unauthenticated ── trust(): a call had the secret ──> trusted, until it ends
-//                 └── the port is full, or kAuthTimeoutMs have passed ──> disconnected
+//                 └── the port is full, or kAuthTimeout have passed ──> disconnected
 //
 // gRPC accepts any number of connections, and can't be told to close one. So this class accepts
 // them and hands them to gRPC, which owns and closes them. To disconnect one, it shuts the socket
@@ -80,7 +80,7 @@ class PeerPort {
 
  private:
   using Clock = std::chrono::steady_clock;
-  static constexpr std::chrono::milliseconds kAuthTimeoutMs{10'000};
+  static constexpr std::chrono::milliseconds kAuthTimeout{10'000};
 
   struct Connection {
     int fd;
@@ -175,7 +175,7 @@ inline void PeerPort::adopt_connection(int listener, Acceptors::Socket& socket) 
   {
     const std::lock_guard lock(mutex_);
     const HostPort from{plain_host(peer.address().to_string()), peer.port()};
-    connections_[++last_id_] = {fd, socket_inode(fd), from, Clock::now() + kAuthTimeoutMs};
+    connections_[++last_id_] = {fd, socket_inode(fd), from, Clock::now() + kAuthTimeout};
     unauthenticated_.add(last_id_, from.host);
   }
   options_.on_accepted(listener, fd);

@@ -330,18 +330,18 @@ inline void IncomingSnapshotStream::begin_receiving() {
   if (acquired == AcquireResult::kClosed) {
     return end("the snapshot has already arrived: try again", grpc::StatusCode::UNAVAILABLE);
   }
-  bool late = false;
+  bool is_stream_ending = false;
   {
     const std::lock_guard lock(mutex_);
     if (state_ != State::kAwaitingWriter) return;
-    late = is_ending_;
-    if (!late) {
+    is_stream_ending = is_ending_;
+    if (!is_stream_ending) {
       state_ = State::kReceiving;
       is_using_writer_ = true;
       ++claim_count_;
     }
   }
-  if (late) return static_cast<void>(release_writer(writer));
+  if (is_stream_ending) return static_cast<void>(release_writer(writer));
   // Accept the offer, and tell the sender after which key to continue.
   SnapshotReply first;
   first.status = SnapshotReply::Status::kContinue;

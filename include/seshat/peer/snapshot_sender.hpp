@@ -278,21 +278,21 @@ inline OutgoingSnapshot::OutgoingSnapshot(std::shared_ptr<Core> core, std::strin
 
 inline void OutgoingSnapshot::tick() {
   std::shared_ptr<SnapshotStream> new_stream;
-  std::optional<std::string> stuck;
+  std::optional<std::string> stall_reason;
   {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
     if (is_end_reported_) return;
     refill_budget();
-    if (now_ms - last_progress_at_ms_ > options_.progress_timeout_ms) stuck = last_failure_;
-    if (!stuck && !stream_ && now_ms >= next_dial_at_ms_) {
+    if (now_ms - last_progress_at_ms_ > options_.progress_timeout_ms) stall_reason = last_failure_;
+    if (!stall_reason && !stream_ && now_ms >= next_dial_at_ms_) {
       new_stream = stream_ = std::make_shared<SnapshotStream>(core_, shared_from_this());
       ++progress_.connections;
     }
   }
-  if (stuck) {
+  if (stall_reason) {
     const std::string limit = std::to_string(options_.progress_timeout_ms) + " ms";
-    return give_up("no progress within " + limit + ": " + *stuck);
+    return give_up("no progress within " + limit + ": " + *stall_reason);
   }
   if (new_stream && core_->register_outgoing(new_stream)) new_stream->start(addr_, offer_);
   read_more();

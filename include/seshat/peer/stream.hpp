@@ -96,7 +96,7 @@ class OutgoingPeerStream final : public DialedStream, public OutgoingRpc {
   enum class State : std::uint8_t { kDialing, kUp, kRefused, kUnauthenticated };
 
   void on_reply(const HelloReply& reply, std::uint64_t stream_token);
-  void keep_heartbeats_connected();
+  void ensure_heartbeat_stream();
   void on_stream_lost() {
     bool idle = false;
     {
@@ -115,16 +115,16 @@ class OutgoingPeerStream final : public DialedStream, public OutgoingRpc {
   // holds the peer's mutex.
   [[nodiscard]] bool schedule_redial() {
     const std::uint64_t now_ms = core_->now_ms();
-    bool log_it = true;
+    bool should_log = true;
     if (state_ == State::kUp && !has_read_failed_) peer_.link.down(now_ms);
     if (state_ == State::kRefused || state_ == State::kUnauthenticated) {
-      log_it = peer_.link.refused(now_ms, end_reason_);
+      should_log = peer_.link.refused(now_ms, end_reason_);
     }
     if (state_ == State::kDialing) {
-      log_it = peer_.link.failed(now_ms, core_->options.liveness_timeout_ms);
+      should_log = peer_.link.failed(now_ms, core_->options.liveness_timeout_ms);
     }
     if (should_delay_redial_) peer_.link.delay_next_dial(now_ms);
-    return log_it && (state_ == State::kUp || !peer_.is_removed);
+    return should_log && (state_ == State::kUp || !peer_.is_removed);
   }
 
   const std::shared_ptr<Core> core_;
@@ -168,7 +168,7 @@ inline void OutgoingPeerStream::start(const Hello& hello, const IpAddresses& can
   begin(channel, kStreamMethod, write_buffer_, read_buffer_);
 }
 
-inline void OutgoingPeerStream::keep_heartbeats_connected() {
+inline void OutgoingPeerStream::ensure_heartbeat_stream() {
   std::unique_lock lock(peer_.mutex);
   if (stream_token_ == 0 || ended_at_ms_ || !heartbeat_stream_.expired() ||
       core_->now_ms() < next_heartbeat_dial_at_ms_)
@@ -245,7 +245,7 @@ inline void OutgoingPeerStream::tick() {
   }
   if (overdue) return report_end("it broke");
   if (failure_reason != nullptr) return abort_call(failure_reason);
-  keep_heartbeats_connected();
+  ensure_heartbeat_stream();
   write_next();
 }
 
@@ -327,7 +327,7 @@ inline void OutgoingPeerStream::on_reply(const HelloReply& reply, std::uint64_t 
     log.info("peer is up", {{"peer", peer_.id}, {"addr", peer_.addr}});
     events.on_peer_up(peer_.id, reply.self);
   });
-  keep_heartbeats_connected();
+  ensure_heartbeat_stream();
   write_next();
 }
 
@@ -354,14 +354,14 @@ inline constexpr const char* kNoLongerPeer = "it is no longer a peer";
 // Reports how the stream ended, and allows the next dial. Later calls do nothing.
 inline void OutgoingPeerStream::report_end(const std::string& reason) {
   State state{};
-  bool log_it = false;
+  bool should_log = false;
   std::shared_ptr<OutgoingHeartbeats> heartbeats;
   {
     const std::lock_guard lock(peer_.mutex);
     if (std::exchange(is_end_reported_, true)) return;
     if (end_reason_.empty()) end_reason_ = reason;
     state = state_;
-    log_it = schedule_redial();
+    should_log = schedule_redial();
     heartbeats = heartbeat_stream_.lock();
   }
   if (heartbeats) heartbeats->abort_call(reason);
@@ -374,7 +374,7 @@ inline void OutgoingPeerStream::report_end(const std::string& reason) {
                            ? "can't reach peer; still trying"
                            : "a peer refuses this node; trying again each second";
     // A refused handshake is logged by the PeerEvents handler, which knows whether it is temporary.
-    if (log_it && state != State::kRefused && end_reason_ != kNoLongerPeer) {
+    if (should_log && state != State::kRefused && end_reason_ != kNoLongerPeer) {
       log.warn(what, {{"peer", peer_.id},
                       {"addr", peer_.addr},
                       {"reason", dns.empty() ? end_reason_ : end_reason_ + "; " + dns}});

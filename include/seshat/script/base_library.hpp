@@ -125,7 +125,7 @@ inline constexpr std::size_t kStepsPerSourceByte = 8;
 // pieces.
 inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* size) {
   constexpr std::size_t kMinPieceBytes = 1024;
-  constexpr std::size_t kBytesPerName = 2;  // one letter plus a separator
+  constexpr std::size_t kMinBytesPerIdentifier = 2;  // one letter plus a separator
   constexpr std::size_t kBucketsPerStep = 1;
   std::string_view& rest = *static_cast<std::string_view*>(data);
   *size = 0;
@@ -134,7 +134,7 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
   if (chains.longest == vm::ChainStats::kMaxLength) stop(lua, Stop::kSteps);
   const std::size_t taken = std::min(rest.size(), std::max(kMinPieceBytes, chains.buckets / 4));
   charge(lua, chains.buckets / kBucketsPerStep + kStepsPerSourceByte * taken +
-                  taken / kBytesPerName * steps_of_collisions(chains.longest));
+                  taken / kMinBytesPerIdentifier * steps_of_collisions(chains.longest));
   const char* const piece = rest.data();
   rest.remove_prefix(taken);
   *size = taken;
@@ -236,14 +236,14 @@ inline int next(lua_State* lua) {
   const void* const table = lua_topointer(lua, 1);
   const bool is_small =
       vm::capacity_of(*static_cast<const vm::Table*>(table)) <= kMaxSmallTableSlots;
-  TraversalCursors& traversals = Runtime::of(lua).traversals;
+  TraversalCursors& traversal_cursors = Runtime::of(lua).traversal_cursors;
   if (!is_small &&
-      (lua_isnil(lua, 2) || !traversals.is_last_returned_key(table, key_identity(lua, 2)))) {
+      (lua_isnil(lua, 2) || !traversal_cursors.is_last_returned_key(table, key_identity(lua, 2)))) {
     begin_traversal(lua, 1);
     lua_pop(lua, 1);
   }
   if (next_key(lua, 1)) {
-    if (!is_small) traversals.note(table, key_identity(lua, -2));
+    if (!is_small) traversal_cursors.note(table, key_identity(lua, -2));
     return 2;
   }
   lua_pushnil(lua);

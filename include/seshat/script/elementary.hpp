@@ -62,14 +62,14 @@ inline DoubleDouble operator/(DoubleDouble a, DoubleDouble b) {
   remainder = remainder - second * b;
   return first + second + DoubleDouble{remainder.high / b.high, 0};
 }
-inline DoubleDouble wide_sqrt(DoubleDouble a) {
+inline DoubleDouble double_double_sqrt(DoubleDouble a) {
   if (a.high <= 0) return {};
   const DoubleDouble first{std::sqrt(a.high), 0};
   return first + DoubleDouble{(a - first * first).high / (2 * first.high), 0};
 }
 
-inline constexpr DoubleDouble kLog2{6.931471805599452862e-01, 2.319046813846299558e-17};
-inline constexpr DoubleDouble kLog10{2.302585092994045901e+00, -2.170756223382249351e-16};
+inline constexpr DoubleDouble kLn2{6.931471805599452862e-01, 2.319046813846299558e-17};
+inline constexpr DoubleDouble kLn10{2.302585092994045901e+00, -2.170756223382249351e-16};
 inline constexpr DoubleDouble kHalfPi{1.570796326794896558e+00, 6.123233995736766036e-17};
 // The part of pi / 2 that the two doubles of kHalfPi can't hold.
 inline constexpr double kHalfPiThirdTerm = -1.497384904859169777e-33;
@@ -84,8 +84,8 @@ inline constexpr double kExpUnderflowBelow = -746;
 // (e^(r/256))^256.
 inline DoubleDouble wide_exp(DoubleDouble x) {
   constexpr int kHalvings = 8;
-  const double k = std::nearbyint(x.high / kLog2.high);
-  DoubleDouble r = x - DoubleDouble{k, 0} * kLog2;
+  const double k = std::nearbyint(x.high / kLn2.high);
+  DoubleDouble r = x - DoubleDouble{k, 0} * kLn2;
   r = {std::ldexp(r.high, -kHalvings), std::ldexp(r.low, -kHalvings)};
   // Sum the Taylor series without its leading 1, which would cost precision.
   DoubleDouble term = r;
@@ -121,7 +121,7 @@ inline DoubleDouble wide_log(double x) {
   }
   const DoubleDouble z = (DoubleDouble{m, 0} - DoubleDouble{1, 0}) / exact_sum(m, 1);
   const DoubleDouble sum = odd_series(z, z * z, 45);
-  return sum + sum + DoubleDouble{static_cast<double>(k), 0} * kLog2;
+  return sum + sum + DoubleDouble{static_cast<double>(k), 0} * kLn2;
 }
 
 // Evaluates the polynomial first[0] + first[1] x + ... + tail[0] x^n + ..., where n is the size of
@@ -237,7 +237,7 @@ inline DoubleDouble wide_cos(Angle angle) {
 inline DoubleDouble wide_atan(DoubleDouble x) {
   constexpr int kHalvings = 3;
   const DoubleDouble one{1, 0};
-  for (int i = 0; i < kHalvings; ++i) x = x / (one + wide_sqrt(one + x * x));
+  for (int i = 0; i < kHalvings; ++i) x = x / (one + double_double_sqrt(one + x * x));
   DoubleDouble sum = odd_series(x, -(x * x), 35);
   for (int i = 0; i < kHalvings; ++i) sum = sum + sum;
   return sum;
@@ -281,7 +281,7 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
 
 [[nodiscard]] inline double log10(double x) {
   if (std::isnan(x) || x <= 0 || std::isinf(x)) return log(x);
-  return (wide_log(x) / kLog10).rounded();
+  return (wide_log(x) / kLn10).rounded();
 }
 
 [[nodiscard]] inline double sin(double x) {
@@ -338,7 +338,7 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   }
   // asin x = pi / 2 - 2 asin sqrt((1 - x) / 2)
   const DoubleDouble square = exact_sum(1, -magnitude) * DoubleDouble{0.5, 0};
-  const DoubleDouble half = asin_near_0(wide_sqrt(square), square);
+  const DoubleDouble half = asin_near_0(double_double_sqrt(square), square);
   return std::copysign((kHalfPi - half - half).rounded(), x);
 }
 
@@ -347,7 +347,7 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   const DoubleDouble one{1, 0};
   const DoubleDouble magnitude{std::abs(x), 0};
   const DoubleDouble angle =
-      polar_angle(magnitude, wide_sqrt((one - magnitude) * (one + magnitude)));
+      polar_angle(magnitude, double_double_sqrt((one - magnitude) * (one + magnitude)));
   return (x < 0 ? kHalfPi + kHalfPi - angle : angle).rounded();
 }
 

@@ -33,7 +33,7 @@ namespace json_library {
 // The nesting limit for encoding and decoding, whose recursion must fit on a thread's stack.
 inline constexpr int kMaxDepth = 2000;
 
-inline constexpr std::uint64_t kStepsOfEscape = 8;
+inline constexpr std::uint64_t kStepsPerEscape = 8;
 
 // Characters with a short escape sequence, and the letter that follows the backslash for each.
 inline constexpr std::string_view kEscapedCharacters = "\"\\/\b\t\n\f\r";
@@ -83,7 +83,7 @@ class Encoder {
     for (std::size_t i = 0; i < text.size(); ++i) {
       const std::string_view escaped = escape(text[i]);
       if (escaped.empty()) continue;
-      charge(lua_, kStepsOfEscape);
+      charge(lua_, kStepsPerEscape);
       out_.append(text.substr(unwritten_from, i - unwritten_from));
       out_.append(escaped);
       unwritten_from = i + 1;
@@ -219,7 +219,7 @@ class Decoder {
     next();
     push_value(0);
     next();
-    if (token_ != kEnd) raise_expected("the end");
+    if (token_ != kEnd) raise_unexpected_token("the end");
   }
 
  private:
@@ -233,7 +233,7 @@ class Decoder {
     return position < text_.size() ? text_[position] : '\0';
   }
 
-  [[noreturn]] void raise_expected(const char* what) {
+  [[noreturn]] void raise_unexpected_token(const char* what) {
     constexpr std::array kNames = {"T_OBJ_BEGIN", "T_OBJ_END", "T_ARR_BEGIN", "T_ARR_END",
                                    "T_STRING",    "T_NUMBER",  "T_BOOLEAN",   "T_BOOLEAN",
                                    "T_NULL",      "T_COLON",   "T_COMMA",     "T_END"};
@@ -262,7 +262,7 @@ class Decoder {
       token_ = c;
       ++position_;
     } else if (c == '"') {
-      read_text();
+      read_json_string();
     } else if (c == '-' || (c >= '0' && c <= '9')) {
       if (!settings_.decodes_invalid_numbers && is_invalid_number()) return fail("invalid number");
       read_number();
@@ -283,13 +283,13 @@ class Decoder {
 
   // ---- Strings
 
-  void read_text() {
+  void read_json_string() {
     StringBuilder text(lua_);
     ++position_;
     while (at(position_) != '"') {
       const std::size_t end =
           std::min(text_.find_first_of(kStringDelimiters, position_), text_.size());
-      charge(lua_, kStepsOfEscape + end - position_);
+      charge(lua_, kStepsPerEscape + end - position_);
       text.append(text_.substr(position_, end - position_));
       position_ = end;
       if (at(position_) == '\0') return fail("unexpected end of string");
@@ -419,7 +419,7 @@ class Decoder {
       case '[':
         return push_array(depth + 1);
       default:
-        raise_expected("value");
+        raise_unexpected_token("value");
     }
   }
 
@@ -439,15 +439,15 @@ class Decoder {
     next();
     if (token_ == '}') return;
     for (;; next()) {
-      if (token_ != '"') raise_expected("object key string");
+      if (token_ != '"') raise_unexpected_token("object key string");
       next();
-      if (token_ != ':') raise_expected("colon");
+      if (token_ != ':') raise_unexpected_token("colon");
       next();
       push_value(depth);
       raw_set_field(lua_, -3);
       next();
       if (token_ == '}') return;
-      if (token_ != ',') raise_expected("comma or object end");
+      if (token_ != ',') raise_unexpected_token("comma or object end");
     }
   }
 
@@ -461,7 +461,7 @@ class Decoder {
       lua_rawseti(lua_, -2, i);
       next();
       if (token_ == ']') return;
-      if (token_ != ',') raise_expected("comma or array end");
+      if (token_ != ',') raise_unexpected_token("comma or array end");
     }
   }
 

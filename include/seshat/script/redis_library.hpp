@@ -277,11 +277,11 @@ inline LibraryFunction read_arguments(lua_State* lua) {
 // Reads the arguments of register_function{function_name = 'name', callback = ..., flags = {...},
 // description = ...}. Leaves the callback as the second value on the stack.
 inline LibraryFunction read_named_arguments(lua_State* lua) {
-  constexpr int kTable = 1;
-  constexpr int kCallback = 2;
+  constexpr int kTableIndex = 1;
+  constexpr int kCallbackStackIndex = 2;
   constexpr int kName = 3;
   constexpr int kValue = 4;
-  if (!lua_istable(lua, kTable)) {
+  if (!lua_istable(lua, kTableIndex)) {
     raise_redis_error(
         lua,
         "calling redis.register_function with a single argument is only applicable to Lua table "
@@ -290,8 +290,8 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
   LibraryFunction function;
   bool has_name = false;
   lua_pushnil(lua);
-  begin_traversal(lua, kTable);
-  for (; next_key(lua, kTable); lua_settop(lua, kName)) {
+  begin_traversal(lua, kTableIndex);
+  for (; next_key(lua, kTableIndex); lua_settop(lua, kName)) {
     const bool is_text = lua_type(lua, kName) == LUA_TSTRING;
     const std::string_view name = is_text ? text_at(lua, kName) : std::string_view();
     if (equals_ignoring_case(name, "function_name")) {
@@ -307,7 +307,7 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
                           "callback argument given to redis.register_function must be a function");
       }
       lua_pushvalue(lua, kValue);
-      lua_replace(lua, kCallback);
+      lua_replace(lua, kCallbackStackIndex);
     } else if (equals_ignoring_case(name, "flags")) {
       function.flags = read_flags(lua, kValue);
     } else {
@@ -316,7 +316,7 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
   }
   if (!has_name)
     raise_redis_error(lua, "redis.register_function must get a function name argument");
-  if (lua_isnil(lua, kCallback)) {
+  if (lua_isnil(lua, kCallbackStackIndex)) {
     raise_redis_error(lua, "redis.register_function must get a callback argument");
   }
   return function;

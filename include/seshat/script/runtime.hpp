@@ -174,7 +174,7 @@ class Runtime {
     constexpr std::uint32_t kSeedMixer = 0x9e3779b9;
     protocol = resp::Protocol::kResp2;
     json = {};
-    traversals = {};
+    traversal_cursors = {};
     random.seed(seed);
     sampling_random_.seed(seed * kSeedMixer + kSeedMixer);
     steps_left_ = steps;
@@ -285,7 +285,7 @@ class Runtime {
   Random random;
   // The settings of the cjson library.
   JsonSettings json;
-  TraversalCursors traversals;
+  TraversalCursors traversal_cursors;
   // The instruction hook, which Lua calls to count the script's work.
   lua_Hook hook = nullptr;
 
@@ -367,20 +367,20 @@ inline void rethrow_stop_or_charge_error(lua_State* lua, bool has_caught) {
 // Returns the cost of comparing a new string with the interned strings in its hash bucket.
 [[nodiscard]] inline std::uint64_t steps_of_string_collisions(lua_State* lua,
                                                               const vm::Value& text) {
-  constexpr std::size_t kFreeCollisions = 4;
+  constexpr std::size_t kMaxUnchargedCollisions = 4;
   const std::size_t count = vm::string_chain_length(lua, text);
   const std::uint64_t each =
       2 + Runtime::of(lua).cache_miss_steps() + vm::text_size(text) / kBytesPerStep;
-  return count <= kFreeCollisions ? 0 : count * each;
+  return count <= kMaxUnchargedCollisions ? 0 : count * each;
 }
 
 // Returns the cost of `a < b` for strings. Each zero byte costs extra, because Lua splits the
 // strings at zero bytes and compares the segments one by one.
 [[nodiscard]] inline std::uint64_t steps_to_compare(std::string_view a, std::string_view b) {
-  constexpr std::uint64_t kStepsPerPart = 10;
+  constexpr std::uint64_t kStepsPerSegment = 10;
   const std::string_view shorter = a.size() < b.size() ? a : b;
   const auto parts = static_cast<std::uint64_t>(std::ranges::count(shorter, '\0'));
-  return kStepsPerPart * (1 + parts) + shorter.size() / kCharactersPerStep / 4;
+  return kStepsPerSegment * (1 + parts) + shorter.size() / kCharactersPerStep / 4;
 }
 
 // The cost of `a ^ b`.
@@ -468,8 +468,8 @@ inline void push_text(lua_State* lua, std::string_view text) {
   if (text.size() > Runtime::kLargeAllocationBytes) Runtime::of(lua).count_each_instruction();
   lua_pushlstring(lua, text.data(), text.size());
   if (Runtime::of(lua).should_sample_cost()) {
-    constexpr std::uint64_t kStepsToFind = 6;
-    const std::uint64_t steps = kStepsToFind + Runtime::of(lua).cache_miss_steps() +
+    constexpr std::uint64_t kStepsPerLookup = 6;
+    const std::uint64_t steps = kStepsPerLookup + Runtime::of(lua).cache_miss_steps() +
                                 text.size() / kBytesPerStep +
                                 steps_of_string_collisions(lua, vm::value_at(lua, -1));
     charge(lua, Runtime::kCallsPerCostSample * steps);
@@ -539,9 +539,10 @@ inline void charge_lookup(lua_State* lua, int index, int key_index) {
   lua_pushvalue(lua, key_index);
   const std::size_t count = vm::key_chain_length(table, vm::value_at(lua, -1));
   lua_pop(lua, 1);
-  constexpr std::uint64_t kStepsToFind = 8;
-  charge(lua, Runtime::kCallsPerCostSample * (kStepsToFind + Runtime::of(lua).cache_miss_steps() +
-                                              steps_of_collisions(count)));
+  constexpr std::uint64_t kStepsPerLookup = 8;
+  charge(lua,
+         Runtime::kCallsPerCostSample *
+             (kStepsPerLookup + Runtime::of(lua).cache_miss_steps() + steps_of_collisions(count)));
 }
 
 // Calls lua_next(), and charges for the lookup.

@@ -162,8 +162,8 @@ inline int is_less(lua_State* lua) {
 // Calls the comparator of table.sort(), which is the upvalue, and charges for the call. The
 // comparator may be a C function, which the instruction hook does not see.
 inline int compare(lua_State* lua) {
-  constexpr std::uint64_t kSteps = 30;
-  charge(lua, kSteps + Runtime::of(lua).cache_miss_steps());
+  constexpr std::uint64_t kStepsPerComparatorCall = 30;
+  charge(lua, kStepsPerComparatorCall + Runtime::of(lua).cache_miss_steps());
   lua_pushvalue(lua, lua_upvalueindex(1));
   lua_insert(lua, 1);
   lua_call(lua, 2, 1);

@@ -31,14 +31,14 @@ namespace seshat::script {
 
 // Returns the cost of converting `value` from a string to a number, or 0 if it is not a string.
 [[nodiscard]] inline std::uint64_t steps_to_parse_number(const vm::Value& value) {
-  constexpr std::uint64_t kStepsOfShortNumber = 20;
+  constexpr std::uint64_t kBaseParseSteps = 20;
   if (value.type != LUA_TSTRING) return 0;
   const char* const text = vm::text_of(value).data();  // Lua strings end with '\0'
   const bool is_hexadecimal = text[0] != '\0' && (text[1] == 'x' || text[1] == 'X');
   const std::size_t digits =
       std::strspn(text, is_hexadecimal ? "0123456789abcdefABCDEFxX.+- \t\n\v\f\r"
                                        : "0123456789eE.+- \t\n\v\f\r");
-  return digits == 0 ? 0 : kStepsOfShortNumber + digits;
+  return digits == 0 ? 0 : kBaseParseSteps + digits;
 }
 
 // Returns the cost of a call instruction. Assumes that string arguments are converted to numbers,
@@ -55,7 +55,7 @@ namespace seshat::script {
 // Returns how much more the current instruction costs than a simple one, given its operands. Only
 // the instruction hook may call this function.
 [[nodiscard]] inline std::uint64_t extra_steps(lua_State* lua) {
-  constexpr std::uint64_t kStepsOfIterator = 20;
+  constexpr std::uint64_t kStepsPerIteratorCall = 20;
   constexpr std::uint64_t kStepsOfConcat = 12;
   const vm::Frame frame(lua);
   const vm::Instruction current = frame.current();
@@ -73,7 +73,7 @@ namespace seshat::script {
         steps += steps_to_parse_number(frame.in_register(current.a() + i));
       return steps;
     case vm::kForIn:
-      return kStepsOfIterator;
+      return kStepsPerIteratorCall;
     case vm::kConcat:
       for (unsigned i = current.b(); i <= current.c(); ++i) {
         const vm::Value& part = frame.in_register(i);

@@ -175,7 +175,7 @@ class LookupCostCounter {
 // Returns the cost of the collisions when `table` is rehashed into `nodes` hash nodes. The cost is
 // computed before Lua rehashes, because keys that are well spread now may all collide afterwards.
 [[nodiscard]] inline std::uint64_t steps_to_rehash(const Table& table, std::size_t nodes) {
-  std::vector<std::uint32_t> lengths(nodes);
+  std::vector<std::uint32_t> chain_lengths(nodes);
   std::uint64_t steps = 0;
   for (std::size_t i = 0; i < std::size_t{1} << table.header.log2_nodes; ++i) {
     const Node& node = table.nodes[i];
@@ -184,7 +184,7 @@ class LookupCostCounter {
     const bool moves_to_list =
         number >= 1 && number <= table.list_size && number == static_cast<int>(number);
     if (moves_to_list) continue;
-    const std::uint32_t length = ++lengths[bucket_of(node.key, nodes)];
+    const std::uint32_t length = ++chain_lengths[bucket_of(node.key, nodes)];
     steps += length > kMaxUnchargedChainLength ? length : 0;
   }
   return steps;

@@ -181,7 +181,7 @@ class BlockedClients {
   void expire(std::uint64_t now_ms);
 
   std::map<Id, RequestState> requests_;  // all requests, oldest first
-  std::map<Key, IdleRequests> idle_by_key_;
+  std::map<Key, IdleRequests> idle_requests_by_key_;
   // The blocking requests whose command is being executed right now.
   std::set<Id> ids_in_flight_;
   std::set<std::pair<std::uint64_t, Id>> deadlines_;
@@ -232,7 +232,7 @@ inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKe
   return id;
 }
 
-// Records whether a request has an attempt in flight, and moves it between idle_by_key_ and ids_in_flight_
+// Records whether a request has an attempt in flight, and moves it between idle_requests_by_key_ and ids_in_flight_
 // accordingly. Tolerates a request that lists the same key twice.
 inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& waiting,
                                                   bool has_attempt_in_flight) {
@@ -243,17 +243,17 @@ inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& waiting,
   if (!has_attempt_in_flight) {
     ids_in_flight_.erase(id);
     for (const std::string& key : awaited.keys)
-      idle_by_key_[{awaited.database, key}][kind].insert(id);
+      idle_requests_by_key_[{awaited.database, key}][kind].insert(id);
     return;
   }
   ids_in_flight_.insert(id);
   for (const std::string& key : awaited.keys) {
-    const auto found = idle_by_key_.find({awaited.database, key});
-    if (found == idle_by_key_.end()) continue;
+    const auto found = idle_requests_by_key_.find({awaited.database, key});
+    if (found == idle_requests_by_key_.end()) continue;
     std::set<Id>& ids = found->second[kind];
     ids.erase(id);
     if (ids.empty()) found->second.erase(kind);
-    if (found->second.empty()) idle_by_key_.erase(found);
+    if (found->second.empty()) idle_requests_by_key_.erase(found);
   }
 }
 
@@ -321,21 +321,21 @@ inline void BlockedClients::start_attempt(Id id, const std::optional<Key>& woken
 inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
   // Counts the requests that were already woken for `key`. Requests that compete for the same
   // elements (equal AwaitedKeys::shares_with) share one counter.
-  std::map<std::string, std::uint64_t> takers;
+  std::map<std::string, std::uint64_t> woken_counts;
   for (const Id id : ids_in_flight_) {
     RequestState& waiting = requests_.at(id);
     const AwaitedKeys& awaited = waiting.awaited;
     const bool awaits = awaited.database == key.first &&
                         std::ranges::find(awaited.keys, key.second) != awaited.keys.end();
     waiting.has_key_changed = waiting.has_key_changed || awaits;
-    if (waiting.woken_for_key == key) ++takers[awaited.shares_with];
+    if (waiting.woken_for_key == key) ++woken_counts[awaited.shares_with];
   }
-  const auto found = idle_by_key_.find(key);
-  if (found == idle_by_key_.end()) return;
+  const auto found = idle_requests_by_key_.find(key);
+  if (found == idle_requests_by_key_.end()) return;
   std::vector<Id> chosen;
   for (const auto& [kind, ids] : found->second) {
     const auto& [takes_elements, share] = kind;
-    const std::uint64_t left = elements - std::min(elements, takers[share]);
+    const std::uint64_t left = elements - std::min(elements, woken_counts[share]);
     const auto count = static_cast<std::size_t>(
         takes_elements ? std::min<std::uint64_t>(left, ids.size()) : ids.size());
     std::copy_n(ids.begin(), count, std::back_inserter(chosen));
@@ -346,8 +346,8 @@ inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
 // Wakes the request that has waited longest to take an element from `key`. If there are several
 // independent sets of requests, such as consumer groups, wakes one request of each set.
 inline void BlockedClients::wake_one(const Key& key) {
-  const auto found = idle_by_key_.find(key);
-  if (found == idle_by_key_.end()) return;
+  const auto found = idle_requests_by_key_.find(key);
+  if (found == idle_requests_by_key_.end()) return;
   std::vector<Id> chosen;
   for (const auto& [kind, ids] : found->second) {
     if (kind.first) chosen.push_back(*ids.begin());

@@ -110,8 +110,9 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   void end_iteration();
   // Closes half-closed connections whose clients have not disconnected by their deadline.
   void tick() {
-    while (!lingering_.empty() && lingering_.front()->close_deadline_ms <= now_ms()) {
-      close(ClientPtr(lingering_.front()));
+    while (!half_closed_clients_.empty() &&
+           half_closed_clients_.front()->close_deadline_ms <= now_ms()) {
+      close(ClientPtr(half_closed_clients_.front()));
     }
   }
   // Retries requests that wait for a pause to end, for room in the Raft log, or for other nodes.
@@ -128,18 +129,20 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   }
   std::size_t kill_sessions(const std::function<bool(const Session&)>& matches, Session& self);
   bool unblock(std::uint64_t client_id, bool with_error) {
-    return blocked_.unblock(client_id, with_error ? WaitEnd::kUnblocked : WaitEnd::kTimeout);
+    return blocked_clients_.unblock(client_id,
+                                    with_error ? WaitEnd::kUnblocked : WaitEnd::kTimeout);
   }
   // Handles a change of CLIENT PAUSE: retries paused requests, and sets the timer that ends the
   // pause.
   void pause_changed();
   // Appends the "clients" section of INFO.
   void append_info(std::string& out) const {
-    append_clients_info(clients_, max_clients_, blocked_.count(), environment_.control, out);
+    append_clients_info(clients_, max_clients_, blocked_clients_.count(), environment_.control,
+                        out);
   }
   [[nodiscard]] std::size_t max_clients() const { return max_clients_; }
   [[nodiscard]] std::size_t count() const { return clients_.size(); }
-  [[nodiscard]] std::size_t blocked_count() const { return blocked_.count(); }
+  [[nodiscard]] std::size_t blocked_count() const { return blocked_clients_.count(); }
   [[nodiscard]] bool has_io_threads() const { return threads_.count() > 0; }
 
   // Returns the memory usage of all clients. Any thread may call it.
@@ -152,7 +155,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   void begin_shutdown() {
     is_stopping_ = true;
     idle_timer_.stop();
-    blocked_.stop();
+    blocked_clients_.stop();
     resume_paused();
   }
   // Ends each connection with its next reply, or once the client has been idle for kShutdownIdleMs.
@@ -162,7 +165,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     is_ending_connections_ = true;
     for (const ClientPtr& client : open_clients()) {
       const bool has_requests = client->is_delayed || !client->connection.needs_input();
-      if (has_requests || !is_silent(*client)) continue;
+      if (has_requests || !is_idle_for_shutdown(*client)) continue;
       client->connection.end_for_shutdown();
       enqueue(client);
     }
@@ -174,15 +177,15 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
       const Connection& connection = client.connection;
       return connection.session().awaits_exit && connection.idle() && !client.is_sending();
     };
-    const auto has_left = [this](const ClientPtr& client) { return is_silent(*client); };
+    const auto has_left = [this](const ClientPtr& client) { return is_idle_for_shutdown(*client); };
     return std::ranges::all_of(clients_, awaits_exit) &&
-           std::ranges::all_of(lingering_, has_left) && in_process_clients_.idle();
+           std::ranges::all_of(half_closed_clients_, has_left) && in_process_clients_.idle();
   }
   // Stops the I/O threads. The event loop takes over their sockets.
   void stop_io_threads() {
     threads_.stop();
     for (const auto& [id, client] : clients_) client->thread = nullptr;
-    for (const ClientPtr& client : lingering_) client->thread = nullptr;
+    for (const ClientPtr& client : half_closed_clients_) client->thread = nullptr;
   }
 
   // ---- ConnectionHost
@@ -199,7 +202,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   [[nodiscard]] std::size_t max_reply_bytes() const override { return max_reply_bytes_; }
   // Applies the latest changes to the cluster's ACL users, and updates the clients' permissions.
   void renew_users() override;
-  [[nodiscard]] BlockedClients* blocked_clients() override { return &blocked_; }
+  [[nodiscard]] BlockedClients* blocked_clients() override { return &blocked_clients_; }
 
  private:
   using Tcp = asio::ip::tcp;
@@ -283,7 +286,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   [[nodiscard]] SharedText shared(std::string text) override;
 
   // Closing connections
-  [[nodiscard]] bool is_silent(const Client& client) const {
+  [[nodiscard]] bool is_idle_for_shutdown(const Client& client) const {
     return now_ms() >= client.last_io_ms + kShutdownIdleMs;
   }
   // Half-closes a connection whose replies are all sent, and waits for the client to disconnect.
@@ -299,7 +302,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 
   // Enforcing memory limits and timeouts
   void check_memory(const ClientPtr& client);
-  void evict();
+  void evict_largest_clients();
   void disconnect_for_memory(const ClientPtr& client, std::string_view limit) {
     environment_.control.record_client_eviction(client->connection.session(),
                                                 client->memory.size_bytes(), limit);
@@ -326,7 +329,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   bool closes_on_unknown_outcome_ = false;
   const std::size_t max_lingering_clients_;
 
-  std::uint64_t users_awaited_until_ms_ = 0;  // requests wait for ACL users until then; 0: unset
+  std::uint64_t acl_wait_deadline_ms_ = 0;  // requests wait for ACL users until then; 0: unset
 
   // Limits from the configuration that can change while the node runs
   std::size_t max_clients_ = 0;
@@ -342,13 +345,13 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   UnauthenticatedConnections unauthenticated_;  // clients that have not logged in yet
   std::vector<ClientPtr> serve_queue_;          // clients to serve at the end of this iteration
   std::vector<ClientPtr> serve_batch_;          // clients that serve() is serving now
-  std::deque<ClientPtr> lingering_;  // half-closed clients, oldest first; not in clients_
+  std::deque<ClientPtr> half_closed_clients_;  // half-closed clients, oldest first; not in clients_
   // The deadline (in ms) and client id of each TLS handshake, oldest first.
   std::deque<std::pair<std::uint64_t, std::uint64_t>> handshakes_;
 
   InProcessClients in_process_clients_{*this};
   RemoteReads remote_reads_{*this};
-  BlockedClients blocked_;
+  BlockedClients blocked_clients_;
   Invalidations invalidations_{environment_.control.tracked_keys, *this};
   std::optional<std::uint64_t> blocked_timer_deadline_ms_;
 
@@ -390,7 +393,7 @@ inline Clients::~Clients() {
   threads_.stop_and_drop_events();
   asio::error_code ignored;
   for (auto& [id, client] : clients_) client->socket.close(ignored);
-  for (const ClientPtr& client : lingering_) client->socket.close(ignored);
+  for (const ClientPtr& client : half_closed_clients_) client->socket.close(ignored);
 }
 
 inline void Clients::use(const Config& config) {
@@ -423,11 +426,11 @@ inline void Clients::renew_users() {
     access_.users.end_waiting();
     for (const ClientPtr& client : open_clients()) client->connection.on_users_loaded();
   }
-  if (access_.awaits_leader || users_awaited_until_ms_ == 0) {
-    users_awaited_until_ms_ = now_ms() + kMaxWaitForUsersMs;
+  if (access_.awaits_leader || acl_wait_deadline_ms_ == 0) {
+    acl_wait_deadline_ms_ = now_ms() + kMaxWaitForUsersMs;
   }
   const bool awaited =
-      std::exchange(access_.awaits_users, !is_known && now_ms() < users_awaited_until_ms_);
+      std::exchange(access_.awaits_users, !is_known && now_ms() < acl_wait_deadline_ms_);
   if (awaited && !access_.awaits_users) resume_paused();
 }
 
@@ -436,7 +439,7 @@ inline void Clients::renew_permissions() {
     client->connection.renew_permissions();
     if (client->is_admitted()) forget_unauthenticated(*client);
     if (!client->connection.closing()) continue;
-    (void)blocked_.unblock(client->id(), WaitEnd::kUnblocked);
+    (void)blocked_clients_.unblock(client->id(), WaitEnd::kUnblocked);
     enqueue(client);
   }
 }
@@ -573,8 +576,8 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
 // Retries blocked requests, such as BLPOP, and sets the timer for their next deadline. Returns
 // whether any request was retried.
 inline bool Clients::serve_blocked_clients() {
-  const bool has_tried = blocked_.serve(environment_.store, now_ms());
-  if (const auto due_ms = blocked_.due_ms(); due_ms != blocked_timer_deadline_ms_) {
+  const bool has_tried = blocked_clients_.serve(environment_.store, now_ms());
+  if (const auto due_ms = blocked_clients_.due_ms(); due_ms != blocked_timer_deadline_ms_) {
     blocked_timer_deadline_ms_ = due_ms;
     blocked_timer_.stop();
     if (due_ms) {
@@ -705,10 +708,11 @@ inline void Clients::send_monitor_output() {
 inline void Clients::linger(const ClientPtr& client) {
   forget_unauthenticated(*client);
   clients_.erase(client->id());
-  if (lingering_.size() >= max_lingering_clients_) close(ClientPtr(lingering_.front()));
+  if (half_closed_clients_.size() >= max_lingering_clients_)
+    close(ClientPtr(half_closed_clients_.front()));
   client->is_lingering = true;
   client->close_deadline_ms = now_ms() + kLingerTimeoutMs;
-  lingering_.push_back(client);
+  half_closed_clients_.push_back(client);
   threads_.finish(client);
   read_next(client);
 }
@@ -721,7 +725,7 @@ inline void Clients::close(const ClientPtr& client) {
   client->connection.disconnected();
   if (threads_.close(client)) client->free_buffers();
   client->count_memory();
-  if (client->is_lingering) std::erase(lingering_, client);
+  if (client->is_lingering) std::erase(half_closed_clients_, client);
   if (client->connection.idle()) clients_.erase(client->id());
 }
 
@@ -736,12 +740,12 @@ inline void Clients::check_memory(const ClientPtr& client) {
   } else if (client->over_soft_limit_since_ms != 0 && !std::exchange(any_over_soft_limit_, true)) {
     schedule_idle_check();
   }
-  if (!has_free_memory()) evict();
+  if (!has_free_memory()) evict_largest_clients();
 }
 
 // Disconnects the clients that use the most memory, as Redis does. Continues until a sixteenth of
 // the limit is free, so that eviction is needed less often.
-inline void Clients::evict() {
+inline void Clients::evict_largest_clients() {
   std::vector<ClientPtr> clients = open_clients();
   for (const ClientPtr& client : clients) client->free_spare_memory();
   // Sort the clients by memory use, largest first. Include messages that several clients share,

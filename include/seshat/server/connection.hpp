@@ -148,7 +148,7 @@ class Connection {
   [[nodiscard]] bool waits_for_keys() const { return requests_.waits_for_keys(); }
   // Returns whether the connection accepts no more requests, for example after QUIT or a protocol
   // error. The caller closes the socket once the connection is idle() and all output is sent.
-  [[nodiscard]] bool closing() const { return closing_ || session_.close_after_reply; }
+  [[nodiscard]] bool closing() const { return is_closing_ || session_.close_after_reply; }
   // Returns whether the next request is held back until CLIENT PAUSE ends, the Raft log has room,
   // or a leader is elected.
   [[nodiscard]] bool is_paused() const { return admission_.is_paused(); }
@@ -203,14 +203,14 @@ class Connection {
   void reject(std::string_view error) {
     server_.record_limit_error(session_, "unknown", error);
     requests_.reply_error(error);
-    closing_ = true;
+    is_closing_ = true;
   }
   // Stops accepting requests, because the node is shutting down. A client that has sent SHUTDOWN
   // stays connected until the node exits, because that client takes the disconnect as confirmation.
-  void end_for_shutdown() { closing_ = closing_ || !session_.awaits_exit; }
+  void end_for_shutdown() { is_closing_ = is_closing_ || !session_.awaits_exit; }
   // Cleans up after the socket was closed. Further replies are discarded.
   void disconnected() {
-    closing_ = true;
+    is_closing_ = true;
     server_.subscriptions.remove_all(session_.id, session_.subscriber);
     server_.tracked_keys.stop(session_.id, session_.tracking);
     executor_.disconnected();
@@ -251,7 +251,7 @@ class Connection {
     // Close the connection if the request looks like HTTP, as Redis does. An attacker can make a
     // browser send an HTTP request to this port, with Redis commands in its body.
     if (equals_ignoring_case(args[0], "post") || equals_ignoring_case(args[0], "host:")) {
-      closing_ = true;
+      is_closing_ = true;
       return true;
     }
     if (admission_.admit(args) == Admission::Answer::kWait) return false;
@@ -355,7 +355,7 @@ class Connection {
   bool needs_input_ = true;
   // Whether a request is executing. Messages for the client go to deferred_messages_ meanwhile.
   bool is_executing_ = false;
-  bool closing_ = false;
+  bool is_closing_ = false;
 };
 
 }  // namespace seshat

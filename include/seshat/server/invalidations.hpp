@@ -72,7 +72,7 @@ class Invalidations {
       invalidate_all();
     }
     for (const GroupId shard : shards)
-      invalidate_changed(shard, store.reports().take_changed_keys(shard));
+      invalidate_changed_keys(shard, store.reports().take_changed_keys(shard));
     tracked_keys_.forget_writers();
     for (const auto& [client, key] : std::exchange(keys_to_track_again_, {}))
       tracked_keys_.remember(client, key);
@@ -84,7 +84,7 @@ class Invalidations {
   // encoding stays null until a client needs it.
   using EncodedMessages = std::array<SharedText, 2>;
 
-  void invalidate_changed(GroupId shard, const ChangedKeys& changed) {
+  void invalidate_changed_keys(GroupId shard, const ChangedKeys& changed) {
     const auto notify_clients = [&](const StaleKeys& stale, const TrackedKeys::ClientIds& ids) {
       send_invalidation(shard, stale, ids);
     };

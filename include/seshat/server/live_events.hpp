@@ -239,12 +239,12 @@ class LiveEvents final : private EventSink {
   void write_overview(const Topology& topology, std::uint64_t elapsed_ms) {
     write_dropped_count();
     environment_.endpoint.events().begin_overview();
-    write_cluster(topology);
+    write_cluster_event(topology);
     environment_.node.view().for_each_group(
         [&](GroupId group, const raft::Raft& raft) { writer_->write_state(group, raft); });
     if (elapsed_ms != 0) write_statistics(elapsed_ms);
   }
-  void write_cluster(const Topology& topology) {
+  void write_cluster_event(const Topology& topology) {
     std::string nodes = "[";
     for (const ClusterNode& node : topology.nodes) {
       if (nodes.size() > 1) nodes += ',';

@@ -52,13 +52,14 @@ class MessageBacklog {
   // receivers. For a queued message, pattern subscribers are not counted.
   std::size_t deliver(const PublishedMessage& message) {
     Subscriptions::MatchCursor search;
-    const std::size_t receivers = is_busy() ? direct_subscribers(message) : send(message, search);
+    const std::size_t receivers =
+        is_busy() ? channel_subscriber_count(message) : send(message, search);
     if (!search.has_ended) enqueue(message, std::move(search));
     return receivers;
   }
   // Returns the number of receivers that deliver() would report, without sending the message.
   [[nodiscard]] std::size_t count(const PublishedMessage& message) {
-    if (is_busy()) return direct_subscribers(message);
+    if (is_busy()) return channel_subscriber_count(message);
     Subscriptions::MatchCursor search;
     std::size_t receivers = 0;
     match_steps_ +=
@@ -95,7 +96,7 @@ class MessageBacklog {
   [[nodiscard]] static std::size_t size_of(const PublishedMessage& message) {
     return sizeof(QueuedMessage) + message.channel.size() + message.text.size();
   }
-  [[nodiscard]] std::size_t direct_subscribers(const PublishedMessage& message) const {
+  [[nodiscard]] std::size_t channel_subscriber_count(const PublishedMessage& message) const {
     return subscriptions_.subscribers(message.kind(), message.channel);
   }
   // Sends the message to matching subscribers and returns their number. A single message may spend

@@ -102,7 +102,8 @@ class RedisServer final : public Server,
 
  private:
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
-  static constexpr std::uint64_t kLastRepliesMs = 500;  // part of that timeout reserved for replies
+  static constexpr std::uint64_t kTimeForFinalRepliesMs =
+      500;  // part of that timeout reserved for replies
   static constexpr std::uint64_t kWaitLogPeriodMs = 1000;  // minimum gap between "not ready" logs
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
@@ -250,13 +251,13 @@ class RedisServer final : public Server,
         message.database == 0 ? GroupId{} : routing().shard_of(message.database, 0);
     const bool is_next =
         node_->publishing().publish(message.is_sharded, message.channel, message.text, shard);
-    return is_next ? backlog_.deliver(message) : backlog_.count(message);
+    return is_next ? message_backlog_.deliver(message) : message_backlog_.count(message);
   }
   // Records that the script in log entry `entry` has published Pub/Sub messages.
   void note_script_published(GroupId group, Index entry) override {
     node_->publishing().note_script_published(group, entry);
   }
-  [[nodiscard]] bool may_publish() const override { return !backlog_.is_busy(); }
+  [[nodiscard]] bool may_publish() const override { return !message_backlog_.is_busy(); }
   [[nodiscard]] bool subscribe_to_other_nodes() override {
     return node_->publishing().try_resume_all_peers();
   }
@@ -267,7 +268,7 @@ class RedisServer final : public Server,
 
   // ---- LocalSubscribers
   void deliver(bool is_sharded, std::string_view channel, std::string_view text) override {
-    (void)backlog_.deliver({channel, text, is_sharded});
+    (void)message_backlog_.deliver({channel, text, is_sharded});
   }
   [[nodiscard]] bool has_subscribers() const override { return !subscriptions.empty(); }
   // Returns this node's answer to the encoded PUBSUB request `rpc`.
@@ -317,10 +318,10 @@ class RedisServer final : public Server,
   std::optional<TraceExporter> trace_exporter_;  // nullopt: traces are not exported
   std::unique_ptr<LocalNode> node_;
   std::optional<Clients> clients_;  // all client connections; created by open()
-  MessageBacklog backlog_{subscriptions,
-                          [this](const auto& message, const auto* pattern, const auto& ids) {
-                            return clients_->send_message(message, pattern, ids);
-                          }};
+  MessageBacklog message_backlog_{
+      subscriptions, [this](const auto& message, const auto* pattern, const auto& ids) {
+        return clients_->send_message(message, pattern, ids);
+      }};
   // Gives the SQL server access to Redis keys.
   std::optional<SqlKeys> sql_keys_;
   std::unique_ptr<SqlServer> sql_;         // null unless sql.enabled is set
@@ -332,7 +333,7 @@ class RedisServer final : public Server,
   std::uint64_t started_ms_ = 0;
   const std::string run_id_ = random_id();  // run_id in INFO; lets clients detect a restart
   bool accepts_clients_ = false;
-  bool was_ready_ = false;
+  bool has_reported_ready_ = false;
   std::optional<std::uint64_t> map_epoch_;  // epoch of the shard map that clients_ uses
   std::string logged_wait_reason_;          // last logged reason why the node is not ready
   std::uint64_t wait_logged_at_ms_ = 0;
@@ -502,17 +503,17 @@ inline void RedisServer::flush() {
   node_->end_iteration();
   refresh_cluster_state();
   const bool may_write = node_->end_write_pause();
-  const bool was_busy = backlog_.is_busy();
-  backlog_.next_iteration();
-  const bool has_caught_up = was_busy && !backlog_.is_busy();
+  const bool was_busy = message_backlog_.is_busy();
+  message_backlog_.next_iteration();
+  const bool has_caught_up = was_busy && !message_backlog_.is_busy();
   if (node_->publishing().take_all_resumed() || may_write || has_caught_up)
     clients_->resume_paused();
   clients_->serve();
   node_->end_iteration();  // call again: serve() may have started further requests
   clients_->end_iteration();
-  if (backlog_.is_busy()) {
+  if (message_backlog_.is_busy()) {
     loop_.run_again();
-  } else if (const std::uint64_t lost = backlog_.take_lost_count(); lost != 0) {
+  } else if (const std::uint64_t lost = message_backlog_.take_lost_count(); lost != 0) {
     logger_.warn(
         "messages were lost, because comparing them with the patterns of subscribers took "
         "too long; find these clients with CLIENT LIST TYPE pubsub",
@@ -535,7 +536,7 @@ inline void RedisServer::announce_leaders() {
         master_changes.record_new_leader(routing(), shard, *node);
     for (const bool by_tls : {false, true}) {
       for (const std::string& text : by_tls ? texts.tls : texts.plain)
-        (void)backlog_.deliver({kSwitchMasterChannel, text, false, by_tls});
+        (void)message_backlog_.deliver({kSwitchMasterChannel, text, false, by_tls});
     }
   }
 }
@@ -581,7 +582,7 @@ inline void RedisServer::accept_clients() {
     stats.used_memory_startup_bytes =
         used_bytes - std::min(used_bytes, node_->view().data_memory_bytes());
   }
-  if (!was_ready_ && !is_shutting_down) report_readiness();
+  if (!has_reported_ready_ && !is_shutting_down) report_readiness();
   for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
     if (!listener->is_accepting && listener->acceptor.is_open()) await_client(*listener);
   }
@@ -593,7 +594,7 @@ inline void RedisServer::report_readiness() {
   const std::string wait = node_->view().waits_for();
   const bool is_first_report = logged_wait_reason_.empty();
   if (wait.empty()) {
-    was_ready_ = true;
+    has_reported_ready_ = true;
     const bool plain = plain_listener_.acceptor.is_open();
     logger_.info("ready for clients", {{"address", plain ? config_.node.client_addr : "none"},
                                        {"tls_port", config_.client.tls_port},
@@ -659,7 +660,7 @@ inline void RedisServer::begin_shutdown() {
 // Advances the shutdown: closes client connections once the node may stop. Near the deadline, it
 // refuses requests that still wait for the disk or other nodes, so that their clients get a reply.
 inline void RedisServer::tick_shutdown() {
-  const bool is_late = now_ms() + kLastRepliesMs >= shutdown_deadline_ms_;
+  const bool is_late = now_ms() + kTimeForFinalRepliesMs >= shutdown_deadline_ms_;
   if (is_late) node_->refuse_waiting();
   if (is_late || node_->may_stop()) clients_->end_connections();
 }
@@ -723,7 +724,7 @@ inline void RedisServer::reload() {
     ReloadResult read = merge_reloaded(config_, file_config_, line.config, std::move(live_));
     file_config_ = line.config;
     live_ = std::move(read.live);
-    log_changes(logger_, live_, read);
+    log_setting_changes(logger_, live_, read);
     set_client_limit(live_.limits.max_concurrent_client_connections);
     apply_live_settings();
     node_->set_dial(live_.cluster.dial);

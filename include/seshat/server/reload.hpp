@@ -12,7 +12,8 @@
 
 namespace seshat {
 
-inline void log_changes(const Logger& logger, const Config& live, const ReloadResult& read) {
+inline void log_setting_changes(const Logger& logger, const Config& live,
+                                const ReloadResult& read) {
   for (const config::Key* key : read.changed) {
     const bool is_secret = key->is_secret || key->path == "client.requirepass";
     const config::Value value = key->get(live);
@@ -103,7 +104,7 @@ class CertificateWatch {
     }
     const std::uint64_t hash = hash_of_files(settings.line.config);
     if (std::exchange(last_seen_files_hash_, hash) != hash || hash == loaded_files_hash_) return;
-    credentials_detail::Loader(settings).load_certificates();
+    credentials_detail::CredentialsLoader(settings).load_certificates();
     if (settings.line.problems.empty()) {
       loaded_files_hash_ = hash;
       on_renewed_(std::move(settings.credentials));

@@ -143,11 +143,11 @@ inline void append_line_prefix(std::string& out, std::uint64_t wall_us, std::str
 // Collects the output of MONITOR, in the format of Redis:
 //   +1700000000.123456 [0 127.0.0.1:50000] "set" "key" "value"
 //
-// Bounds: kMaxLinesBytes for each iteration of the event loop. Further requests are only counted.
+// Bounds: kMaxBufferedLineBytes for each iteration of the event loop. Further requests are only counted.
 // Cost:   one comparison for each request while nobody watches.
 class Monitor {
  public:
-  static constexpr std::size_t kMaxLinesBytes = 1 << 20;
+  static constexpr std::size_t kMaxBufferedLineBytes = 1 << 20;
 
   // The ids of the sessions that have sent MONITOR. The class Clients removes ended sessions.
   std::vector<std::uint64_t> watchers;
@@ -157,7 +157,7 @@ class Monitor {
   void show(std::uint64_t wall_us, std::string_view address, std::span<const std::string_view> args,
             std::uint32_t database = 0) {
     last_request_at_us_ = wall_us;
-    if (lines_.size() >= kMaxLinesBytes) {
+    if (lines_.size() >= kMaxBufferedLineBytes) {
       ++dropped_lines_;
       return;
     }
@@ -171,7 +171,7 @@ class Monitor {
   // Adds a line for a command that a script has called. In `arguments`, each argument is already
   // quoted and preceded by a space.
   void show_script_call(std::uint64_t wall_us, std::uint32_t database, std::string_view arguments) {
-    if (lines_.size() >= kMaxLinesBytes) return (void)++dropped_lines_;
+    if (lines_.size() >= kMaxBufferedLineBytes) return (void)++dropped_lines_;
     monitor_detail::append_line_prefix(lines_, wall_us, "lua", database);
     lines_.append(arguments).append("\r\n");
   }

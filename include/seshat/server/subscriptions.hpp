@@ -64,9 +64,9 @@ struct PublishedMessage {
 [[nodiscard]] inline std::string encode_message(const PublishedMessage& message,
                                                 const std::string* pattern,
                                                 resp::Protocol protocol) {
-  constexpr std::size_t kHeadersBytes = 96;
+  constexpr std::size_t kRespOverheadBytes = 96;
   std::string out;
-  out.reserve(message.channel.size() + message.text.size() + kHeadersBytes +
+  out.reserve(message.channel.size() + message.text.size() + kRespOverheadBytes +
               (pattern == nullptr ? 0 : pattern->size()));
   resp::Writer writer(out, protocol);
   writer.push(pattern == nullptr ? 3 : 4);
@@ -88,7 +88,7 @@ class Subscriber {
   [[nodiscard]] bool has_any() const { return !names_.empty(); }
   // Returns how many subscriptions of this kind the client has.
   [[nodiscard]] std::size_t count(SubscriptionKind kind) const {
-    return counts_[static_cast<std::size_t>(kind)];
+    return counts_by_kind_[static_cast<std::size_t>(kind)];
   }
   // Returns the client's channels or patterns in alphabetical order. The strings are copies, so the
   // caller can unsubscribe while iterating.
@@ -108,7 +108,7 @@ class Subscriber {
   friend class Subscriptions;
   // The client's channels and patterns. The views point into the map keys of Subscriptions.
   std::set<std::pair<SubscriptionKind, std::string_view>> names_;
-  std::array<std::size_t, 3> counts_{};
+  std::array<std::size_t, 3> counts_by_kind_{};
   std::size_t memory_bytes_ = 0;
 };
 
@@ -125,7 +125,7 @@ class Subscriptions {
     if (found == names.end()) found = names.emplace(std::string(name), ClientIds{}).first;
     found->second.push_back(client);
     subscriber.names_.emplace(kind, found->first);
-    ++subscriber.counts_[static_cast<std::size_t>(kind)];
+    ++subscriber.counts_by_kind_[static_cast<std::size_t>(kind)];
     subscriber.memory_bytes_ += name.size() + kOverheadBytes;
     return true;
   }
@@ -133,7 +133,7 @@ class Subscriptions {
   bool remove(std::uint64_t client, Subscriber& subscriber, SubscriptionKind kind,
               std::string_view name) {
     if (subscriber.names_.erase({kind, name}) == 0) return false;
-    --subscriber.counts_[static_cast<std::size_t>(kind)];
+    --subscriber.counts_by_kind_[static_cast<std::size_t>(kind)];
     subscriber.memory_bytes_ -= name.size() + kOverheadBytes;
     remove_subscriber(client, kind, name);
     return true;

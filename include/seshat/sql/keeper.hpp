@@ -196,13 +196,13 @@ class Keeper {
                                             consecutive_failures_ >= kFailuresUntilClone);
     if (cause == Postgres::FailureCause::kBackend && consecutive_failures_ < kFailuresUntilFailover)
       return;
-    no_leadership_until_ms_ = now_ms_ + kDeclineLeadershipMs;
+    declines_leadership_until_ms_ = now_ms_ + kDeclineLeadershipMs;
   }
   void clear_failures() {
     problem_.clear();
     consecutive_failures_ = 0;
     is_data_damaged_ = false;
-    no_leadership_until_ms_ = 0;
+    declines_leadership_until_ms_ = 0;
   }
 
   Group& group_;
@@ -229,7 +229,7 @@ class Keeper {
 
   // State while the local database is being created, cloned or rewound.
   CopyMethod copy_method_ = CopyMethod::kClone;
-  Copy pending_copy_;
+  Copy pending_copy_metadata_;
   // The Raft term in which this node began to create a new database.
   Term creation_term_;
   // Whether request_clone() has asked for a fresh copy of the database.
@@ -267,7 +267,7 @@ class Keeper {
   std::uint64_t consecutive_failures_ = 0;  // sets the backoff before the next retry
   std::uint64_t total_failures_ = 0;
   std::uint64_t retry_at_ms_ = 0;
-  std::uint64_t no_leadership_until_ms_ = 0;
+  std::uint64_t declines_leadership_until_ms_ = 0;
 };
 
 // =================================================================================================
@@ -340,11 +340,11 @@ inline Report Keeper::report() const {
   report.is_current = is_serving_ || has_caught_up_;
   report.archives_from = first_unarchived_piece_;
   report.needs_from = Report::kNeedsNothing;
-  if (activity_ == Activity::kCopying) report.needs_from = pending_copy_.next_piece;
+  if (activity_ == Activity::kCopying) report.needs_from = pending_copy_metadata_.next_piece;
   const bool may_have_copy = role_ == CopyRole::kUnknown && copy_.kind != Copy::Kind::kNone;
   if (has_copy() || may_have_copy) report.needs_from = copy_.next_piece;
   report.can_lead = postgres_build_ && (has_copy() || may_create_database()) &&
-                    !view_.is_stopping && now_ms_ >= no_leadership_until_ms_;
+                    !view_.is_stopping && now_ms_ >= declines_leadership_until_ms_;
   report.disk_low = view_.disk_low;
   report.position = is_serving_ ? view_.log.end : replayed_lsn_;
   report.lag_bytes = activity_ == Activity::kReplica ? lag_bytes_ : 0;
@@ -381,7 +381,7 @@ inline void Keeper::step_as_leader() {
       if (transfer_leadership()) return;
       problem_ =
           "this node leads, but has no current copy of the database: start a node that has one";
-    } else if (!(now_ms_ < no_leadership_until_ms_ && transfer_leadership()) &&
+    } else if (!(now_ms_ < declines_leadership_until_ms_ && transfer_leadership()) &&
                may_start_postgres()) {
       make_copy({CopyMethod::kCreate});
     }
@@ -393,9 +393,9 @@ inline void Keeper::step_as_leader() {
       reports_.has_majority(view_, role_ == CopyRole::kReplica ? 1 : 0, now_ms_);
   if (now_ms_ - primary_wait_start_ms_ > kStallTimeoutMs && !is_serving_ && others_can_serve) {
     if (problem_.empty()) problem_ = "its server takes long to become the primary; see its log";
-    no_leadership_until_ms_ = now_ms_ + kDeclineLeadershipMs;
+    declines_leadership_until_ms_ = now_ms_ + kDeclineLeadershipMs;
     transfer_leadership();  // PostgreSQL keeps running, in case no node takes over
-  } else if (now_ms_ < no_leadership_until_ms_ && primary_term_ == Term{} &&
+  } else if (now_ms_ < declines_leadership_until_ms_ && primary_term_ == Term{} &&
              (others_can_serve || consecutive_failures_ >= kFailuresUntilFailover) &&
              transfer_leadership()) {
     return;
@@ -619,9 +619,10 @@ inline void Keeper::check_replay() {
 
 inline void Keeper::make_copy(const Postgres::CopyPlan& plan) {
   copy_method_ = plan.method;
-  pending_copy_ = {Copy::Kind::kReplica, view_.log.database.token, 0, view_.log.next};
+  pending_copy_metadata_ = {Copy::Kind::kReplica, view_.log.database.token, 0, view_.log.next};
   if (copy_method_ == CopyMethod::kCreate) {
-    pending_copy_ = {Copy::Kind::kPrimary, new_random_token(), new_random_token(), view_.log.next};
+    pending_copy_metadata_ = {Copy::Kind::kPrimary, new_random_token(), new_random_token(),
+                              view_.log.next};
     creation_term_ = view_.term;
   }
   postgres_.make_copy(plan);
@@ -633,12 +634,12 @@ inline void Keeper::make_copy(const Postgres::CopyPlan& plan) {
 // the Raft log has meanwhile dropped WAL that the copy lacks.
 inline void Keeper::install_database_copy(Lsn copied_to_lsn) {
   const WalLog& log = view_.log;
-  if (copy_method_ != CopyMethod::kCreate && pending_copy_.next_piece < log.first) {
+  if (copy_method_ != CopyMethod::kCreate && pending_copy_metadata_.next_piece < log.first) {
     const bool is_covered = log.start <= copied_to_lsn && log.current().begins_at < log.start;
     if (!is_covered) return fail({"the primary has written WAL faster than this node could copy"});
-    pending_copy_.next_piece = log.first;
+    pending_copy_metadata_.next_piece = log.first;
   }
-  const Result<void> installed = postgres_.install_copy(pending_copy_);
+  const Result<void> installed = postgres_.install_copy(pending_copy_metadata_);
   copy_ = postgres_.load();
   next_piece_ = copy_.next_piece;
   if (!installed) return fail(installed.error());

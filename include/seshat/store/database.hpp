@@ -186,7 +186,7 @@ class StoreDatabase {
     store_detail::adjust_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
     rocksdb::Status status = db_->CompactFiles(options, &family, step.tables, step.output_level);
     disk_space_->set_compaction_input(0);
-    ++compaction_steps_;
+    ++compaction_step_count_;
     return status;
   }
   // Flushes the memtables of `families` and waits for the flush. Returns false, without flushing,
@@ -353,7 +353,7 @@ class StoreDatabase {
   // The keys at which a compaction starts a new output table.
   std::shared_ptr<store_detail::SplitKeys> split_keys_ =
       std::make_shared<store_detail::SplitKeys>();
-  std::atomic<std::uint64_t> compaction_steps_{0};
+  std::atomic<std::uint64_t> compaction_step_count_{0};
   WalContinuity wal_continuity_{WalContinuity::Mode::kReplay};  // must outlive db_
   std::unique_ptr<rocksdb::Env> wal_env_;                       // must outlive db_
   std::unique_ptr<rocksdb::Env> no_options_file_env_;           // wraps wal_env_
@@ -625,7 +625,7 @@ inline void StoreDatabase::measure(const std::vector<rocksdb::ColumnFamilyHandle
   for (rocksdb::ColumnFamilyHandle* family : families) measured.size_bytes += size_bytes(*family);
   measured.block_cache_bytes = block_cache_->GetUsage();
   measured.write_buffers_bytes = db_options_.write_buffer_manager->memory_usage();
-  measured.compactions = listener_->compactions() + compaction_steps_;
+  measured.compactions = listener_->compactions() + compaction_step_count_;
   measured.write_stall_us = ticker(rocksdb::STALL_MICROS);
   measured.skipped_rows = ticker(rocksdb::NUMBER_ITER_SKIP);
   measured.block_cache_hits = ticker(rocksdb::BLOCK_CACHE_HIT);

@@ -149,7 +149,7 @@ struct DeadBytes {
                                                    rocksdb::ColumnFamilyHandle& family,
                                                    const DeadDatabases::Numbers& numbers) {
   constexpr std::uint64_t kMaxLookups = 128;
-  constexpr std::uint64_t kMinDistanceBytes = 64 << 10;
+  constexpr std::uint64_t kMinSampleDistanceBytes = 64 << 10;
   DeadBytes found;
   rocksdb::TablePropertiesCollection unordered;
   if (!db.GetPropertiesOfAllTables(&family, &unordered).ok()) return found;
@@ -162,7 +162,8 @@ struct DeadBytes {
     found.table_bytes += size_of(*table);
     found.tombstones += table->num_deletions;
   }
-  const std::uint64_t distance_bytes = std::max(found.table_bytes / kMaxLookups, kMinDistanceBytes);
+  const std::uint64_t distance_bytes =
+      std::max(found.table_bytes / kMaxLookups, kMinSampleDistanceBytes);
   std::uint64_t offset = distance_bytes / 2;
   for (const auto& [name, table] : tables) {
     const std::uint64_t size_bytes = size_of(*table);

@@ -151,12 +151,12 @@ inline std::optional<Index> log_index(rocksdb::Slice key) {
 }
 
 inline std::size_t log_row_entry_count(std::span<const raft::Entry> entries) {
-  constexpr std::size_t kRowSizeBytes = 64 << 10;
+  constexpr std::size_t kMaxLogRowBytes = 64 << 10;
   std::size_t size_bytes = entries.front().size_bytes();
   std::size_t length = 1;
   while (length < entries.size()) {
     size_bytes += entries[length].size_bytes();
-    if (size_bytes > kRowSizeBytes) break;
+    if (size_bytes > kMaxLogRowBytes) break;
     ++length;
   }
   return length;

@@ -251,12 +251,12 @@ inline Lookup BufferedMap::get_all_from_disk(std::span<const std::string> keys,
   std::vector<StoreBuffer::LookupResult> buffered;
   std::uint64_t version = 0;
   std::shared_ptr<const rocksdb::Snapshot> snapshot;
-  std::uint64_t written = 0;
+  std::uint64_t write_count_before = 0;
   do {
-    written = buffer_.write_count();
+    write_count_before = buffer_.write_count();
     version = cache_.version();
     snapshot = rocksdb_map_.snapshot();
-  } while (!buffer_.get_all(unique_keys, written, buffered));
+  } while (!buffer_.get_all(unique_keys, write_count_before, buffered));
   const auto buffered_at = [&](std::string_view key) -> const StoreBuffer::LookupResult& {
     const auto at = std::lower_bound(unique_keys.begin(), unique_keys.end(), key);
     return buffered[static_cast<std::size_t>(at - unique_keys.begin())];

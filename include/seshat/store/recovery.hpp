@@ -94,7 +94,7 @@ class Recovery {
     return {};
   }
 
-  [[nodiscard]] Result<RecoveryPlan> make_plan();
+  [[nodiscard]] Result<RecoveryPlan> make_recovery_plan();
   [[nodiscard]] StoppedNode describe_node() const;
   [[nodiscard]] bool is_only_voter() const;
   // Returns the newest leader timestamp in the group's log or applied state.
@@ -131,7 +131,7 @@ class Recovery {
   // files, and PostgreSQL's data directory. The names differ from these defaults if the node
   // stopped while it was replacing PostgreSQL's files.
   std::optional<postgres::Directory> sql_directory_;
-  std::string sql_record_file_name_ = "copy";
+  std::string sql_metadata_file_name_ = "copy";
   std::string sql_data_dir_name_ = "data";
 };
 
@@ -165,7 +165,7 @@ inline Result<StoppedNode> Recovery::plan(StoreOptions options) {
   if (Result<void> loaded = recovery.load(true); !loaded) return loaded.error();
   StoppedNode node = recovery.describe_node();
   if (node.is_only_voter || !node.has_data()) return node;
-  const Result<RecoveryPlan> plan = recovery.make_plan();
+  const Result<RecoveryPlan> plan = recovery.make_recovery_plan();
   if (!plan) return plan.error();
   node.losses = plan->losses;
   std::ranges::set_intersection(plan->lagging_shards, node.stuck_shards,
@@ -282,7 +282,7 @@ inline bool Recovery::is_only_voter() const {
   });
 }
 
-inline Result<RecoveryPlan> Recovery::make_plan() {
+inline Result<RecoveryPlan> Recovery::make_recovery_plan() {
   const std::string sql_path = database_.path() + "/sql";
   if (struct ::stat found{}; ::stat(sql_path.c_str(), &found) == 0) {
     const postgres::Account owner{found.st_uid, found.st_gid};
@@ -290,11 +290,11 @@ inline Result<RecoveryPlan> Recovery::make_plan() {
         postgres::Directory::open(sql_path, ::geteuid() == 0 ? std::optional(owner) : std::nullopt);
     if (!opened) return opened.error();
     sql_directory_.emplace(*std::move(opened));
-    if (sql_directory_->has("next-copy")) sql_record_file_name_ = "next-copy";
+    if (sql_directory_->has("next-copy")) sql_metadata_file_name_ = "next-copy";
     if (sql_directory_->has("next-copy") && sql_directory_->has("next"))
       sql_data_dir_name_ = "next";
     if (sql_directory_->has(sql_data_dir_name_ + "/PG_VERSION"))
-      survivor_.sql_metadata = sql_directory_->read(sql_record_file_name_);
+      survivor_.sql_metadata = sql_directory_->read(sql_metadata_file_name_);
   }
   Result<RecoveryPlan> plan = plan_recovery(survivor_, random_hex(32), wall_clock_us() / 1000);
   return plan ? std::move(plan) : database_.unusable_error(plan.error().text);
@@ -305,12 +305,12 @@ inline Result<RecoveryPlan> Recovery::make_plan() {
 // Makes this node the only member of a new cluster. It first deletes all snapshots, because they
 // list the old members. Snapshots can be built again, so a crash after deleting them does no harm.
 inline Result<void> Recovery::bootstrap_cluster() {
-  const Result<RecoveryPlan> plan = make_plan();
+  const Result<RecoveryPlan> plan = make_recovery_plan();
   if (!plan) return plan.error();
   // Update the metadata of PostgreSQL's files. After a crash, the next recovery safely repeats
   // this.
   if (!plan->sql_metadata.empty()) {
-    if (Result<void> saved = sql_directory_->write(sql_record_file_name_, plan->sql_metadata,
+    if (Result<void> saved = sql_directory_->write(sql_metadata_file_name_, plan->sql_metadata,
                                                    postgres::Directory::Sync::kYes);
         !saved)
       return saved;

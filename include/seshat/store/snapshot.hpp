@@ -284,7 +284,7 @@ class SnapshotDirectory {
   [[nodiscard]] Result<void> fill(const std::string& directory, rocksdb::DB& db, GroupId group,
                                   const std::string& family, const Sync& sync,
                                   const std::atomic<bool>& stop, SnapshotMetadata& metadata);
-  [[nodiscard]] Result<void> store_as_complete(const std::string& directory,
+  [[nodiscard]] Result<void> finalize_snapshot(const std::string& directory,
                                                const SnapshotPtr& stored);
   void register_snapshot(const SnapshotPtr& stored) {
     std::vector<SnapshotPtr>
@@ -537,17 +537,17 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build(rocksdb::DB& db, GroupI
   metadata.group = group;
   metadata.membership = membership;
   is_building_ = true;
-  Result<void> built = fill(*directory, db, group, family, sync, stop, metadata);
+  Result<void> build_result = fill(*directory, db, group, family, sync, stop, metadata);
   is_building_ = false;
-  if (!built) {
+  if (!build_result) {
     store_detail::remove_tree(env_, *directory).PermitUncheckedError();
-    return built.error();
+    return build_result.error();
   }
   auto stored = std::make_shared<store_detail::SnapshotOnDisk>(
       env_, unused_path({group, metadata.snapshot.last_included_index}));
   stored->family = family;
   stored->metadata = metadata;
-  if (Result<void> done = store_as_complete(*directory, stored); !done) return done.error();
+  if (Result<void> done = finalize_snapshot(*directory, stored); !done) return done.error();
   register_snapshot(stored);
   return metadata;
 }
@@ -557,9 +557,9 @@ inline Result<void> SnapshotDirectory::fill(const std::string& directory, rocksd
                                             GroupId group, const std::string& family,
                                             const Sync& sync, const std::atomic<bool>& stop,
                                             SnapshotMetadata& metadata) {
-  rocksdb::Checkpoint* maker = nullptr;
-  rocksdb::Status status = rocksdb::Checkpoint::Create(&db, &maker);
-  const std::unique_ptr<rocksdb::Checkpoint> checkpoint(maker);
+  rocksdb::Checkpoint* raw_checkpoint = nullptr;
+  rocksdb::Status status = rocksdb::Checkpoint::Create(&db, &raw_checkpoint);
+  const std::unique_ptr<rocksdb::Checkpoint> checkpoint(raw_checkpoint);
   if (status.ok()) status = checkpoint->CreateCheckpoint(directory + "/checkpoint");
   if (!status.ok()) return io_error("built", status);
   if (!sync()) return Error{"no snapshot was built, because the storage has failed"};
@@ -582,7 +582,7 @@ inline Result<void> SnapshotDirectory::fill(const std::string& directory, rocksd
 }
 
 // Writes the snapshot's metadata, syncs it, and then renames `directory` to its final name.
-inline Result<void> SnapshotDirectory::store_as_complete(const std::string& directory,
+inline Result<void> SnapshotDirectory::finalize_snapshot(const std::string& directory,
                                                          const SnapshotPtr& stored) {
   using store_detail::sync_directory;
   const auto write = [&](const char* name, const std::string& content) {
@@ -640,16 +640,16 @@ inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::receive(
       "the disk of " + path_ + " has no room for a snapshot of " +
       std::to_string(metadata.size_bytes >> 20) +
       " MB in addition to the old data: enlarge the disk, or replace this node by an empty one"};
-  std::atomic<std::uint64_t>& per_kb = disk_bytes_per_kb_.at(metadata.group.value);
-  const std::uint64_t needed_bytes = metadata.size_bytes / 1024 * per_kb;
+  std::atomic<std::uint64_t>& disk_bytes_per_kb = disk_bytes_per_kb_.at(metadata.group.value);
+  const std::uint64_t needed_bytes = metadata.size_bytes / 1024 * disk_bytes_per_kb;
   if (needed_bytes != 0 && needed_bytes + min_free_bytes > space.free_bytes()) return no_room;
   const Result<std::string> directory = make_directory("incoming");
   if (!directory) return directory.error();
-  const auto check_room = [&space, &per_kb, min_free_bytes, no_room](
+  const auto check_room = [&space, &disk_bytes_per_kb, min_free_bytes, no_room](
                               std::uint64_t row_bytes, std::uint64_t disk_bytes) -> Result<void> {
     space.measure();
     if (row_bytes == 0 || space.free_bytes() >= min_free_bytes) return {};
-    per_kb = disk_bytes * 1024 / row_bytes + 1;
+    disk_bytes_per_kb = disk_bytes * 1024 / row_bytes + 1;
     return no_room;
   };
   return std::shared_ptr<SnapshotWriter>(

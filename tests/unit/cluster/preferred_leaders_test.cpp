@@ -101,7 +101,7 @@ TEST_CASE("the best leaders are the healthy nodes with the highest priority", "[
     status.leader_priority = priority;
     status.is_stopping = is_stopping;
     priorities.heard(node, status);
-    return priorities.best_of({{1}, {2}, {3}});
+    return priorities.highest_priority_nodes({{1}, {2}, {3}});
   };
   hear({1}, 0);  // a node of 1.0
   CHECK(hear({2}, kDefaultLeaderPriority).size() == 2);

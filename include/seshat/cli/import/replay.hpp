@@ -65,14 +65,15 @@ inline Words xnack_as_xclaim(const Words& words) {
                                 ? parse_number<std::size_t>(words[5]).value_or(0)
                                 : 0;
   if (count == 0 || count > words.size() - 6) return words;
-  Words claim = {"XCLAIM", words[1], words[2], "", "0"};
+  Words xclaim_words = {"XCLAIM", words[1], words[2], "", "0"};
   const auto options = words.begin() + static_cast<std::ptrdiff_t>(6 + count);
-  claim.insert(claim.end(), words.begin() + 6, options);
-  claim.insert(claim.end(), {"TIME", "0", "JUSTID"});
+  xclaim_words.insert(xclaim_words.end(), words.begin() + 6, options);
+  xclaim_words.insert(xclaim_words.end(), {"TIME", "0", "JUSTID"});
   if (equals_ignoring_case(words[3], "fatal"))
-    claim.insert(claim.end(), {"RETRYCOUNT", "9223372036854775807"});
-  claim.insert(claim.end(), options, words.end());  // copy RETRYCOUNT and FORCE, if given
-  return claim;
+    xclaim_words.insert(xclaim_words.end(), {"RETRYCOUNT", "9223372036854775807"});
+  xclaim_words.insert(xclaim_words.end(), options,
+                      words.end());  // copy RETRYCOUNT and FORCE, if given
+  return xclaim_words;
 }
 
 // Puts the arguments of HPEXPIREAT into the standard order, and caps the expiry time. Newer servers

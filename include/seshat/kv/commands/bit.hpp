@@ -91,10 +91,10 @@ inline std::optional<std::uint64_t> find_bit(std::string_view data, BitRange ran
 // `visit` returns false. `data` begins at bit `base` of the string, and `bits` is relative to it.
 template <class Visit>
 void visit_bits(String& text, BitRange range, Visit visit) {
-  constexpr std::uint64_t kPartBits = 4 * String::kPageBytes * 8;
+  constexpr std::uint64_t kChunkBits = 4 * String::kPageBytes * 8;
   for (std::uint64_t first = range.first; first < range.end;) {
     const std::uint64_t base = first / 8 * 8;
-    const std::uint64_t end = std::min(range.end, (first / kPartBits + 1) * kPartBits);
+    const std::uint64_t end = std::min(range.end, (first / kChunkBits + 1) * kChunkBits);
     const std::string_view data = text.read(base / 8, (end - base + 7) / 8);
     if (text.problem() != Lookup::kFound || !visit(data, BitRange{first - base, end - base}, base))
       return;

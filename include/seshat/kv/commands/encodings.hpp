@@ -61,9 +61,9 @@ namespace collections {
 }
 
 [[nodiscard]] inline std::string_view encoding_of_string(std::string_view data) {
-  constexpr std::size_t kEmbeddedSizeBytes = 44;
+  constexpr std::size_t kMaxEmbstrBytes = 44;
   if (data.size() <= 20 && resp::parse_integer(data)) return "int";
-  return data.size() <= kEmbeddedSizeBytes ? "embstr" : "raw";
+  return data.size() <= kMaxEmbstrBytes ? "embstr" : "raw";
 }
 
 [[nodiscard]] inline std::string_view encoding_of(ValueType type,
@@ -72,10 +72,10 @@ namespace collections {
   using collections::Element;
   // Redis' default limits for its compact encodings, listpack and intset.
   constexpr std::uint64_t kMaxHashFields = 512;
-  constexpr std::uint64_t kMaxIntegers = 512;
-  constexpr std::uint64_t kMaxMembers = 128;
-  constexpr std::size_t kMaxSizeBytes = 64;
-  constexpr std::size_t kMaxListBytes = 8192;
+  constexpr std::uint64_t kMaxIntsetMembers = 512;
+  constexpr std::uint64_t kMaxListpackMembers = 128;
+  constexpr std::size_t kMaxListpackElementBytes = 64;
+  constexpr std::size_t kMaxListpackBytes = 8192;
   const auto all = [&](std::uint64_t max_count, auto fits) {
     bool all_fit = collection.size() <= max_count;
     if (!all_fit) return false;
@@ -84,33 +84,35 @@ namespace collections {
     return all_fit;
   };
   const auto is_short = [](const Element& element) {
-    return element.key.size() <= kMaxSizeBytes && element.value.size() <= kMaxSizeBytes;
+    return element.key.size() <= kMaxListpackElementBytes &&
+           element.value.size() <= kMaxListpackElementBytes;
   };
   const auto is_integer = [](const Element& element) {
     return resp::parse_integer(element.key).has_value();
   };
   std::size_t list_bytes = 0;
   const auto fits_list = [&](const Element& element) {
-    return (list_bytes += element.value.size() + 2) <= kMaxListBytes;
+    return (list_bytes += element.value.size() + 2) <= kMaxListpackBytes;
   };
   switch (type) {
     case ValueType::kHash:
       if (!all(kMaxHashFields, is_short)) return "hashtable";
       return collection.head().empty() ? "listpack" : "listpackex";
     case ValueType::kSet:
-      if (all(kMaxIntegers, is_integer)) return "intset";
-      return all(kMaxMembers, is_short) ? "listpack" : "hashtable";
+      if (all(kMaxIntsetMembers, is_integer)) return "intset";
+      return all(kMaxListpackMembers, is_short) ? "listpack" : "hashtable";
     case ValueType::kSortedSet:
-      return all(kMaxMembers,
+      return all(kMaxListpackMembers,
                  [](const Element& element) {
-                   return collections::SortedSet::member_of(element).size() <= kMaxSizeBytes;
+                   return collections::SortedSet::member_of(element).size() <=
+                          kMaxListpackElementBytes;
                  })
                  ? "listpack"
                  : "skiplist";
     case ValueType::kStream:
       return "stream";
     default:
-      return all(kMaxListBytes / 2, fits_list) ? "listpack" : "quicklist";
+      return all(kMaxListpackBytes / 2, fits_list) ? "listpack" : "quicklist";
   }
 }
 

@@ -143,10 +143,11 @@ class HyperLogLog {
   };
   // Sets register `index` to `value` if `value` is larger than the register's current value.
   UpdateResult raise_register(std::size_t index, std::uint8_t value, RunCursor& start) {
-    return is_sparse() ? raise_sparse(index, value, start) : raise_dense(index, value);
+    return is_sparse() ? raise_sparse_register(index, value, start)
+                       : raise_dense_register(index, value);
   }
-  UpdateResult raise_sparse(std::size_t index, std::uint8_t value, RunCursor& start);
-  UpdateResult raise_dense(std::size_t index, std::uint8_t value);
+  UpdateResult raise_sparse_register(std::size_t index, std::uint8_t value, RunCursor& start);
+  UpdateResult raise_dense_register(std::size_t index, std::uint8_t value);
   // Merges adjacent runs of equal value in the sparse encoding.
   void join_runs(std::size_t at);
 
@@ -352,12 +353,13 @@ inline bool HyperLogLog::make_dense() {
   bytes_.resize(kDenseBytes, '\0');
   bytes_[kEncodingOffset] = 0;
   for (std::size_t i = 0; i < kRegisters; ++i) {
-    if (registers[i] != 0) (void)raise_dense(i, registers[i]);
+    if (registers[i] != 0) (void)raise_dense_register(i, registers[i]);
   }
   return true;
 }
 
-inline HyperLogLog::UpdateResult HyperLogLog::raise_dense(std::size_t index, std::uint8_t value) {
+inline HyperLogLog::UpdateResult HyperLogLog::raise_dense_register(std::size_t index,
+                                                                   std::uint8_t value) {
   const std::string_view registers = std::string_view(bytes_).substr(kHeaderBytes);
   if (hyperloglog_detail::dense_register(registers, index) >= value) return UpdateResult::kNone;
   const std::size_t bit = index * kRegisterBits;
@@ -375,8 +377,9 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_dense(std::size_t index, std
 
 // Raises register `index` to `value` in the sparse encoding, by splitting the run that contains the
 // register into up to three runs. Converts to the dense encoding if the result does not fit.
-inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse(std::size_t index, std::uint8_t value,
-                                                           RunCursor& start) {
+inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse_register(std::size_t index,
+                                                                    std::uint8_t value,
+                                                                    RunCursor& start) {
   RunCursor cursor = start;  // advances to the run that contains register `index`
   std::optional<Run> run;
   for (;;) {
@@ -395,7 +398,7 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse(std::size_t index, st
   const bool is_too_long = runs.size() > run->encoded_bytes &&
                            bytes_.size() + runs.size() - run->encoded_bytes > kMaxSparseBytes;
   if (value > kMaxSparseValue || is_too_long) {
-    return make_dense() ? raise_dense(index, value) : UpdateResult::kDamaged;
+    return make_dense() ? raise_dense_register(index, value) : UpdateResult::kDamaged;
   }
   bytes_.replace(cursor.offset, run->encoded_bytes, runs);
   join_runs(cursor.previous_offset != 0 ? cursor.previous_offset : kHeaderBytes);

@@ -181,16 +181,16 @@ inline std::vector<std::uint64_t> find_positions(Collection& list, std::string_v
   const bool forward = search.rank > 0;
   const std::int64_t wanted = search.count.value_or(1);
   std::int64_t to_skip = (forward ? search.rank : -search.rank) - 1;
-  std::int64_t compared = 0;
+  std::int64_t comparison_count = 0;
   list.visit(0, list.size(), forward ? Direction::kForward : Direction::kBackward,
              [&](const Element& element) {
-               const auto at = static_cast<std::uint64_t>(compared++);
+               const auto at = static_cast<std::uint64_t>(comparison_count++);
                if (element.value == value && to_skip-- <= 0) {
                  found.push_back(forward ? at : list.size() - 1 - at);
                }
                const bool is_enough =
                    wanted != 0 && found.size() >= static_cast<std::uint64_t>(wanted);
-               return !is_enough && compared != search.max_comparisons;
+               return !is_enough && comparison_count != search.max_comparisons;
              });
   return found;
 }

@@ -198,8 +198,8 @@ inline std::optional<std::vector<std::optional<std::string>>> run_query(Collecti
   return found;
 }
 
-inline void reply_results(resp::Writer& reply,
-                          const std::vector<std::optional<std::string>>& found) {
+inline void reply_sorted_values(resp::Writer& reply,
+                                const std::vector<std::optional<std::string>>& found) {
   reply.array(found.size());
   for (const auto& item : found) item ? reply.bulk(*item) : reply.null();
 }
@@ -209,7 +209,7 @@ inline Lookup sort_ro(const ReadCall& call, resp::Writer& reply) {
   if (!parse_sort_options(call.args.subspan(2), false, query, reply)) return Lookup::kFound;
   return answer_from(call, reply, [&](CollectionReader& in) {
     const auto found = run_query(in, call.args[1], query, reply);
-    if (found) reply_results(reply, *found);
+    if (found) reply_sorted_values(reply, *found);
   });
 }
 
@@ -220,7 +220,7 @@ inline void sort(WriteCall& call) {
   const bool read_ok = read_during_write(
       call, [&](CollectionReader& in) { found = run_query(in, call.args[1], query, call.reply); });
   if (!read_ok || !found) return;
-  if (!query.destination_key) return reply_results(call.reply, *found);
+  if (!query.destination_key) return reply_sorted_values(call.reply, *found);
   using ChangedList = ChangedValue<ValueType::kList>;
   ChangedList list(call, *query.destination_key, ChangedList::Replace{});
   std::vector<std::string_view> values;

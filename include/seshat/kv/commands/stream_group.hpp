@@ -54,14 +54,14 @@ class BufferedArray {
   [[nodiscard]] std::size_t count() const { return count_; }
   [[nodiscard]] std::size_t size_bytes() const { return bytes_.size(); }
   // Returns whether the buffer has reached its size limit, so that no more entries should be added.
-  [[nodiscard]] bool is_full() const { return bytes_.size() >= kMaxBytes; }
+  [[nodiscard]] bool is_full() const { return bytes_.size() >= kMaxReplyBytes; }
   void write_to(resp::Writer& reply) const {
     reply.array(count_);
     reply.raw(bytes_);
   }
 
  private:
-  static constexpr std::size_t kMaxBytes = 8U << 20;
+  static constexpr std::size_t kMaxReplyBytes = 8U << 20;
   std::string bytes_;
   resp::Writer element_writer_;
   std::size_t count_ = 0;

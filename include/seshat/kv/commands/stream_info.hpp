@@ -73,14 +73,14 @@ class ConsumerNameCache {
  public:
   explicit ConsumerNameCache(ConsumerGroup& group) : group_(group) {}
   [[nodiscard]] const std::string& name_of(std::uint32_t consumer) {
-    if (consumer != cached_number_) cached_name_ = group_.name_of(consumer);
-    cached_number_ = consumer;
+    if (consumer != cached_consumer_number_) cached_name_ = group_.name_of(consumer);
+    cached_consumer_number_ = consumer;
     return cached_name_;
   }
 
  private:
   ConsumerGroup& group_;
-  std::uint32_t cached_number_ = 0;  // number of the cached consumer; 0: none yet
+  std::uint32_t cached_consumer_number_ = 0;  // number of the cached consumer; 0: none yet
   std::string cached_name_;
 };
 

@@ -60,14 +60,14 @@ class CommonSubsequence {
   }
   // Returns the size of the dynamic programming table for the LCS of the two strings.
   [[nodiscard]] static std::size_t table_bytes(std::string_view first, std::string_view second) {
-    return first.size() * words_for(second) * sizeof(Word);
+    return first.size() * word_count_for(second) * sizeof(Word);
   }
 
   // Computes the LCS table. Both strings must outlive this object.
   CommonSubsequence(std::string_view first, std::string_view second)
       : first_text_(first),
         second_text_(second),
-        words_per_row_(words_for(second)),
+        words_per_row_(word_count_for(second)),
         table_(first.size() * words_per_row_) {
     if (table_.empty()) return;
     // For each byte value that occurs in `first`, a bitmap of its positions in `second`.
@@ -131,7 +131,7 @@ class CommonSubsequence {
   static constexpr std::size_t kMaxTableBytes = 32U << 20;
   // An LCS whose table is at most this large counts as quick to compute.
   static constexpr std::size_t kMaxQuickTableBytes = 512U << 10;
-  [[nodiscard]] static std::size_t words_for(std::string_view text) {
+  [[nodiscard]] static std::size_t word_count_for(std::string_view text) {
     return (text.size() + kWordBits - 1) / kWordBits;
   }
   // Returns whether L(i, j) > L(i, j - 1), where L(i, j) is the LCS length of the first i bytes of

@@ -137,7 +137,7 @@ class ChangedString {
       new_id = [this] { return keys_.new_collection(key_); };
     string_.emplace(keys_.rows(), value.data, value.type == ValueType::kPagedString,
                     std::move(new_id));
-    size_before_bytes_ = string_->size();
+    original_size_bytes_ = string_->size();
   }
   // Makes the log entry fail if a page could not be read, even if the command changed nothing.
   ~ChangedString() {
@@ -154,7 +154,7 @@ class ChangedString {
   // Stores the string, which must not be used afterwards. The key keeps its expiry time.
   void save() {
     const std::uint64_t min_written_bytes =
-        keys_.written_bytes() + string_->size() - size_before_bytes_;
+        keys_.written_bytes() + string_->size() - original_size_bytes_;
     const std::string data = string_->save(keys_.rows());
     // Charge all growth of the string to the entry's memory limit. Pages of zeros are not stored,
     // but backups contain them, so one script must not be able to create terabytes of zeros.
@@ -169,7 +169,7 @@ class ChangedString {
   Keyspace& keys_;
   const std::string_view key_;
   std::optional<std::uint64_t> expires_at_ms_;
-  std::uint64_t size_before_bytes_ = 0;
+  std::uint64_t original_size_bytes_ = 0;
   std::optional<String> string_;
 };
 

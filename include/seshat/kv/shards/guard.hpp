@@ -68,7 +68,7 @@ struct ReadWriteSet {
   bool writes = false;         // the request may change its keys
 
   [[nodiscard]] bool empty() const { return keys.empty() && !uses_all_keys; }
-  [[nodiscard]] bool is_one_key() const {
+  [[nodiscard]] bool uses_exactly_one_key() const {
     return !uses_all_keys && keys.size() == 1 && keys[0].hash != 0;
   }
   [[nodiscard]] bool conflicts_with(const ReadWriteSet& other) const {

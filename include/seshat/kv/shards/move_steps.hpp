@@ -247,7 +247,7 @@ class MoveSteps {
                                                   count.expiring, counts_before.expiring_count))
                                             : static_cast<std::int64_t>(count.expiring));
     }
-    keys_.report_all_changed();
+    keys_.report_all_keys_changed();
     if (is_source) return;
     keys_.schedule_expiry_scan(0);
     // Restart the record of deleted keys that WATCH relies on. A key that was absent at WATCH may

@@ -98,7 +98,7 @@ class RowScanner {
   explicit RowScanner(const KeySet& keys)
       : keys_(keys), slots_(keys.slots.empty() ? KeySet{{{0, kSlotCount - 1}}} : keys) {}
 
-  [[nodiscard]] bool has_read_all_values() const { return next_row_ == kImportKey; }
+  [[nodiscard]] bool has_read_all_values() const { return next_row_key_ == kImportKey; }
   [[nodiscard]] bool has_read_all_pages() const { return unread_collections_.empty(); }
   // Returns whether one of the databases was flushed since the first read().
   [[nodiscard]] bool was_flushed() const { return was_flushed_; }
@@ -106,8 +106,8 @@ class RowScanner {
   [[nodiscard]] Index last_read_index() const { return last_read_index_; }
   // Returns the percentage of the slots that have been scanned.
   [[nodiscard]] std::uint32_t percent() const {
-    const std::optional<ValueKeyParts> place = parse_value_key(next_row_);
-    if (!place) return next_row_.empty() ? 0 : 100;
+    const std::optional<ValueKeyParts> place = parse_value_key(next_row_key_);
+    if (!place) return next_row_key_.empty() ? 0 : 100;
     const KeyUnits all = slots_.units();
     return static_cast<std::uint32_t>(100 -
                                       100 * (all >> (place->position >> 48)).count() / all.count());
@@ -128,7 +128,7 @@ class RowScanner {
     if (databases_.empty()) databases_ = databases_of(keys_, state);
     was_flushed_ = databases_ != databases_of(keys_, state);
     if (was_flushed_) return true;
-    if (next_row_.empty()) next_row_ = first_row_from(0, 0);
+    if (next_row_key_.empty()) next_row_key_ = first_row_from(0, 0);
     remaining_bytes_ = static_cast<std::int64_t>(size_bytes);
     if (has_read_all_pages()) return read_values(map, rows);
     while (!has_read_all_pages() && remaining_bytes_ > 0) {
@@ -182,7 +182,7 @@ class RowScanner {
     bool ok = true;
     const auto visit = [&](std::string_view row, std::string_view record, std::string& skip_to) {
       if (remaining_bytes_ <= 0) {
-        next_row_ = row;
+        next_row_key_ = row;
         return false;
       }
       remaining_bytes_ -= kRowCostBytes;
@@ -203,7 +203,7 @@ class RowScanner {
       }
       return ok;
     };
-    return map.scan_with_skips(std::exchange(next_row_, kImportKey), kImportKey, visit) ==
+    return map.scan_with_skips(std::exchange(next_row_key_, kImportKey), kImportKey, visit) ==
                Lookup::kFound &&
            ok;
   }
@@ -225,7 +225,7 @@ class RowScanner {
   const KeySet keys_;
   const KeySet slots_;
   MovedDatabases databases_;
-  std::string next_row_;
+  std::string next_row_key_;
   std::deque<std::string> unread_collections_;  // row key prefixes of the unread collections
   std::string next_page_;  // the next page to read in the first unread collection
   // The collections that add_renamed_collection() has queued, so that none is queued twice.

@@ -257,17 +257,18 @@ inline Result<void> RecoveredShards::find_stored_and_served_keys(GroupId id, Sha
 inline RecoveredShards::Shard* RecoveredShards::shard_with_newest_copy(KeyUnit unit) {
   enum Stage : std::uint8_t { kOld, kComplete, kDecided };
   Shard* newest = nullptr;
-  std::pair<std::uint64_t, Stage> newest_at;
+  std::pair<std::uint64_t, Stage> newest_move_and_stage;
   for (auto& [id, shard] : shards_) {
     const Role role = shard.ownership.keys.has(unit) ? shard.ownership.role : Role::kIdle;
     std::optional<Stage> stage;
     if (shard.served_keys[unit]) stage = kDecided;
     if (role == Role::kSending || role == Role::kKeeping) stage = kOld;
     if (role == Role::kReceiving && shard.ownership.is_closed) stage = kComplete;
-    if (!stage || (newest != nullptr && std::pair(shard.ownership.move, *stage) <= newest_at))
+    if (!stage ||
+        (newest != nullptr && std::pair(shard.ownership.move, *stage) <= newest_move_and_stage))
       continue;
     newest = &shard;
-    newest_at = {shard.ownership.move, *stage};
+    newest_move_and_stage = {shard.ownership.move, *stage};
   }
   return newest;
 }

@@ -104,12 +104,12 @@ inline std::string truncated(std::string_view text, std::size_t max_bytes) {
 // Returns the "unknown command" error. Like processCommand() of Redis 7.4, it quotes the first 128
 // bytes of the arguments.
 inline std::string unknown_command_text(Args args) {
-  std::string beginning;
-  for (std::size_t i = 1; i < args.size() && beginning.size() < 128; ++i) {
-    beginning += "'" + detail::truncated(args[i], 128 - beginning.size()) + "' ";
+  std::string quoted_args;
+  for (std::size_t i = 1; i < args.size() && quoted_args.size() < 128; ++i) {
+    quoted_args += "'" + detail::truncated(args[i], 128 - quoted_args.size()) + "' ";
   }
   return "ERR unknown command '" + detail::truncated(args[0], 128) +
-         "', with args beginning with: " + beginning;
+         "', with args beginning with: " + quoted_args;
 }
 
 inline std::string unknown_subcommand_text(Args args) {

@@ -148,22 +148,23 @@ inline void cluster_info(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const std::string epoch = std::to_string(topology.epoch.value);
   std::size_t slots_with_leader = 0;
-  std::size_t leaderless = 0;
+  std::size_t slots_without_leader = 0;
   for (const ClusterShard& shard : topology.shards) {
     for (const SlotRange& range : shard.slots) {
-      (shard.is_led ? slots_with_leader : leaderless) += range.last - range.first + 1U;
+      (shard.is_led ? slots_with_leader : slots_without_leader) += range.last - range.first + 1U;
     }
   }
-  const std::string assigned = std::to_string(slots_with_leader + leaderless);
+  const std::string assigned = std::to_string(slots_with_leader + slots_without_leader);
   const std::string size = std::to_string(for_cluster_clients(topology).shards.size());
   call.reply().verbatim(
       "txt", "cluster_state:" + std::string(topology.ok ? "ok" : "fail") +
                  "\r\ncluster_slots_assigned:" + assigned + "\r\ncluster_slots_ok:" +
                  std::to_string(slots_with_leader) + "\r\ncluster_slots_pfail:0\r\n" +
-                 "cluster_slots_fail:" + std::to_string(leaderless) + "\r\ncluster_known_nodes:" +
-                 std::to_string(topology.nodes.size()) + "\r\ncluster_size:" + size +
-                 "\r\ncluster_current_epoch:" + epoch + "\r\ncluster_my_epoch:" + epoch +
-                 "\r\ncluster_stats_messages_sent:0\r\n" + "cluster_stats_messages_received:0\r\n" +
+                 "cluster_slots_fail:" + std::to_string(slots_without_leader) +
+                 "\r\ncluster_known_nodes:" + std::to_string(topology.nodes.size()) +
+                 "\r\ncluster_size:" + size + "\r\ncluster_current_epoch:" + epoch +
+                 "\r\ncluster_my_epoch:" + epoch + "\r\ncluster_stats_messages_sent:0\r\n" +
+                 "cluster_stats_messages_received:0\r\n" +
                  "total_cluster_links_buffer_limit_exceeded:0\r\n");
 }
 

@@ -86,7 +86,7 @@ class MultiShardRequest final : public Request, private RequestPart {
 
     void done(std::string part_reply, std::optional<Refusal> part_refusal) override {
       refusal = part_refusal;
-      request.part_done(*this, std::move(part_reply));
+      request.record_shard_reply(*this, std::move(part_reply));
     }
 
     MultiShardRequest& request;
@@ -141,7 +141,7 @@ class MultiShardRequest final : public Request, private RequestPart {
   void clamp_scan_to_slot_range();
 
   // ---- Merging
-  void part_done(Part& part, std::string part_reply);
+  void record_shard_reply(Part& part, std::string part_reply);
   // Counts one shard's sub-request as finished. After the last one, merges the replies or handles
   // the most severe refusal.
   void count_finished_part();
@@ -317,7 +317,7 @@ inline void MultiShardRequest::clamp_scan_to_slot_range() {
 
 // ---- Merging ------------------------------------------------------------------------------------
 
-inline void MultiShardRequest::part_done(Part& part, std::string part_reply) {
+inline void MultiShardRequest::record_shard_reply(Part& part, std::string part_reply) {
   if (command->is_write() && !part_reply.starts_with('-')) written_shards_[part.group] = part.keys;
   reply_bytes_ += part_reply.size();
   if (reply_bytes_ <= requests.host.max_reply_bytes()) {

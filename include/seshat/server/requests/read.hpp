@@ -236,7 +236,7 @@ class ReadRequest : public Request {
   // log.
   void wait_for_available_keys();
   [[nodiscard]] bool try_read_migrating_keys(const ReadWriteSet& used);
-  [[nodiscard]] bool confirm_disk_read();
+  [[nodiscard]] bool validate_disk_read_or_restart();
   // Forwards the read to another node, which executes it and returns the reply.
   void read_remotely();
   void handle_remote_reply(std::string_view answer);
@@ -313,7 +313,7 @@ inline void free_large_buffer(ReadScratch& scratch) {
   if (scratch.record.capacity() > kMaxRetainedBytes) std::string().swap(scratch.record);
 }
 
-inline int first_key_of(const Command& command) {
+inline int first_key_position(const Command& command) {
   return command.keys.first > 0 ? command.keys.first : kNoKey;
 }
 
@@ -321,8 +321,9 @@ inline int first_key_of(const Command& command) {
 // taken after it began, because one of its keys may already show a write that followed the locking
 // transaction. Other reads ignore those locks, and are ordered before the transaction.
 inline bool needs_atomic_view(const Command& command, const ReadWriteSet& used) {
-  return !used.is_one_key() && !used.uses_all_keys && command.kind != CommandKind::kWatch &&
-         command.block_timeout == nullptr && &command != &versioned_read::kCommand;
+  return !used.uses_exactly_one_key() && !used.uses_all_keys &&
+         command.kind != CommandKind::kWatch && command.block_timeout == nullptr &&
+         &command != &versioned_read::kCommand;
 }
 
 // Returns whether a read must be repeated because keys were moved or locked while it ran. `guard`
@@ -427,7 +428,7 @@ inline Lookup Reads::look_up_cached(const Command& command, const Route& route, 
   constexpr std::size_t kMaxBytes = read_detail::kMaxBytesOnLoop;
   const LimitedMap map(host.store().cached(route.group), kMaxBytes);
   ReadCall call{map, args, route.slot, scratch_, times};
-  call.first_key = read_detail::first_key_of(command);
+  call.first_key = read_detail::first_key_position(command);
   call.budget = {std::min(kMaxBytes, host.max_reply_bytes()), kMaxBytes, true};
   call.database = route.database;
   call.number = number;
@@ -671,7 +672,7 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
                   ReadTimes{times.state_ms, times.now_ms, has_time_advanced_}};
     CalledCommands called(is_monitored, script_tracking.has_value());
     call.called = &called;
-    call.first_key = read_detail::first_key_of(*command);
+    call.first_key = read_detail::first_key_position(*command);
     call.budget = view == DiskRead::kFewLookups ? budget : Budget{budget.memory_bytes};
     call.database = route.database;
     call.number = numbers.number(route.database);
@@ -704,7 +705,7 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
       to.error(limited.is_exceeded() ? kv::kReadTooLarge : "ERR storage failure");
     }
     store.post([this, hits = scratch.hits, misses = scratch.misses, report = called.report()] {
-      if (!confirm_disk_read()) return;
+      if (!validate_disk_read_or_restart()) return;
       requests.host.control().stats.keyspace_hits += hits;
       requests.host.control().stats.keyspace_misses += misses;
       record_script_calls(requests.host.control(), report);
@@ -716,7 +717,7 @@ inline void ReadRequest::read_from_disk(DiskRead view) {
 }
 
 // Returns whether the result of a disk read is still valid. If not, restarts the read.
-inline bool ReadRequest::confirm_disk_read() {
+inline bool ReadRequest::validate_disk_read_or_restart() {
   const SharedGuard& shared = requests.host.store().guard(route.group);
   const bool is_read_outdated =
       shared.has_changed_since(*guard_) &&

@@ -148,7 +148,7 @@ class Outbox {
   static constexpr std::chrono::milliseconds kPollInterval{100};
   // How long await_commands() waits while no shard completes a batch.
   static constexpr std::uint64_t kShardTimeoutMs = 5'000;
-  static constexpr std::uint64_t kWorkerIdleMs = 1'000;
+  static constexpr std::uint64_t kWorkerIdleTimeoutMs = 1'000;
   // The maximum number of committed transactions per database that may wait for delivery.
   static constexpr std::size_t kMaxTransactions = 1'000'000;
 
@@ -343,11 +343,11 @@ inline std::optional<std::string> Outbox::await_commands(Oid oid, Pid pid) {
         "the transaction has ended, but commands of at_commit have not run yet, because their "
         "shard takes no writes or a backup begins; they will run later";
   }
-  SessionState& remaining = worker->sessions[pid];
-  if (warning.empty()) warning = std::exchange(remaining.error, {});
-  std::erase_if(remaining.commit_waits,
+  SessionState& session_state = worker->sessions[pid];
+  if (warning.empty()) warning = std::exchange(session_state.error, {});
+  std::erase_if(session_state.commit_waits,
                 [&](const auto& each) { return !worker->open_xids.contains(each.first); });
-  if (remaining.commit_waits.empty()) worker->sessions.erase(pid);
+  if (session_state.commit_waits.empty()) worker->sessions.erase(pid);
   return warning;
 }
 
@@ -389,7 +389,7 @@ inline void Outbox::run_worker(Oid oid, Worker& worker) {
 }
 
 // Delivers the at_commit commands of one database to their shards. Returns when the outbox is empty
-// and has been idle for kWorkerIdleMs.
+// and has been idle for kWorkerIdleTimeoutMs.
 inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection) {
   worker.socket = connection.shared_socket();
   OutboxDelivery delivery({connection, environment_.keys,
@@ -415,7 +415,7 @@ inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connect
     record_progress(worker, *progress);
     state_changed_.notify_all();
     if (worker.open_xids.empty() && worker.committed_xids.empty() &&
-        clock_.now_ms() > worker.last_used_ms + kWorkerIdleMs)
+        clock_.now_ms() > worker.last_used_ms + kWorkerIdleTimeoutMs)
       break;
     lock.unlock();
     worker.wakeup->wait_until(std::chrono::steady_clock::now() + kPollInterval);

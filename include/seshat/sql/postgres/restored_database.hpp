@@ -217,7 +217,7 @@ inline Result<void> RestoredDatabase::find_target_commit(std::uint64_t until_us)
 }
 
 inline Result<void> RestoredDatabase::replay() {
-  constexpr std::string_view kRequest = "seshat needs ";
+  constexpr std::string_view kWalRequestPrefix = "seshat needs ";
   std::string settings =
       "hot_standby = off\nfsync = off\nlog_line_prefix = ''\nexit_on_error = "
       "on\nmax_prepared_transactions = 1000\nmin_wal_size = 32MB\nwal_recycle = off\n";
@@ -227,7 +227,7 @@ inline Result<void> RestoredDatabase::replay() {
     settings +=
         "recovery_target_action = promote\nrecovery_target_timeline = " + std::to_string(timeline) +
         "\nrecovery_target_lsn = " + in_quotes(text_of(target_commit_.begin)) +
-        "\nrestore_command = 'echo " + std::string(kRequest) +
+        "\nrestore_command = 'echo " + std::string(kWalRequestPrefix) +
         "%f >&2; read has < ../answers && [ $has = yes ] && mv ../fetched %p'\n";
     done = home_.write("data/recovery.signal", {}, Home::Sync::kNo);
     if (done && timeline > 1)
@@ -241,8 +241,8 @@ inline Result<void> RestoredDatabase::replay() {
   if (!done) return done;
   const FileHandle answers = home_.open_file("answers", O_RDWR);
   const auto answer = [&](std::string_view line) {
-    if (!wal_ || !line.starts_with(kRequest)) return;
-    const Result<bool> has = fetch_wal_file(std::string(line.substr(kRequest.size())));
+    if (!wal_ || !line.starts_with(kWalRequestPrefix)) return;
+    const Result<bool> has = fetch_wal_file(std::string(line.substr(kWalRequestPrefix.size())));
     if (!has) done = has.error();
     (void)backup::write_all(answers.fd(), has && *has ? "yes\n" : "no\n", {});
   };

@@ -169,7 +169,7 @@ class Server final : public sql::Postgres {
   // The timeout for each answer of PostgreSQL on this class's connections.
   static constexpr std::chrono::seconds kTimeout{15};
   static constexpr std::uint64_t kInstallationSearchIntervalMs = 3'000;
-  static constexpr std::uint64_t kKillAfterMs = 8'000;
+  static constexpr std::uint64_t kSigkillDelayMs = 8'000;
 
   // Stops PostgreSQL, and records `error` as the reason.
   void fail(const Error& error) {
@@ -299,15 +299,15 @@ inline void Server::start(sql::Copy::Kind as) {
   home_.remove("next");
   minimum_settings_ =
       target_activity_ == Activity::kReplica ? replica_minimum_settings() : MinimumSettings{};
-  Result<void> prepared = write_settings(config_, home_, "data", minimum_settings_);
-  if (prepared && target_activity_ == Activity::kReplica) {
+  Result<void> setup_result = write_settings(config_, home_, "data", minimum_settings_);
+  if (setup_result && target_activity_ == Activity::kReplica) {
     home_.remove("data/pg_replslot/seshat");
     if (!home_.has("data/standby.signal")) {
       failure_cause_ = FailureCause::kData;
-      prepared = Error{home_.name_of("data/standby.signal") + " is missing"};
+      setup_result = Error{home_.name_of("data/standby.signal") + " is missing"};
     }
   }
-  if (!prepared) return fail(prepared.error());
+  if (!setup_result) return fail(setup_result.error());
   wal_wait_count_ = 0;
   program_.emplace(
       home_, Program::Options{{installation_->bin + "/postgres", "-D", home_.child_path("data")},
@@ -406,7 +406,7 @@ inline void Server::poll_startup() {
 
 inline void Server::stop() {
   activity_ = Activity::kStopping;
-  sigkill_deadline_ms_ = clock_.now_ms() + kKillAfterMs;
+  sigkill_deadline_ms_ = clock_.now_ms() + kSigkillDelayMs;
   if (copy_maker_) copy_maker_->cancel();
   if (program_) {
     program_->send(SIGQUIT);

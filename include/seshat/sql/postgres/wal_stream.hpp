@@ -48,7 +48,7 @@ class WalStream {
   static constexpr std::chrono::milliseconds kPingInterval{1000};
   static constexpr int kMaxUnansweredPings = 15;
 
-  [[nodiscard]] static std::string status_update(sql::Lsn logged, bool wants_reply) {
+  [[nodiscard]] static std::string standby_status_message(sql::Lsn logged, bool wants_reply) {
     pgwire::Body body;
     // Report `logged` as the written, the flushed and the applied WAL position.
     body.bytes("r").number(logged, 8).number(logged, 8).number(logged, 8);
@@ -64,7 +64,8 @@ class WalStream {
                          " TIMELINE " + std::to_string(feed_->first().timeline));
     if (!begun) return false;
     feed_->set_acknowledge_callback([this](sql::Lsn safe) {
-      connection_->socket().write_or_close(status_update(safe, wants_reply_.exchange(false)));
+      connection_->socket().write_or_close(
+          standby_status_message(safe, wants_reply_.exchange(false)));
     });
     return true;
   }

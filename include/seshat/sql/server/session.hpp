@@ -366,9 +366,9 @@ inline Session::MaybeError Session::serve_client() {
 // encryption and then TLS. Bytes that directly follow an encryption request are refused, because
 // they are not encrypted.
 inline Session::MaybeError Session::read_first_packet() {
-  Refusal invalid{"08P01",
-                  "this is not the first packet of a PostgreSQL client. This port is "
-                  "for SQL; Redis clients use node.client_addr"};
+  Refusal invalid_packet_error{"08P01",
+                               "this is not the first packet of a PostgreSQL client. This port is "
+                               "for SQL; Redis clients use node.client_addr"};
   constexpr char kTlsHandshake = 0x16;  // first byte of a client with sslnegotiation=direct
   bool has_tls = false;
   for (int requests = 0;;) {
@@ -379,7 +379,7 @@ inline Session::MaybeError Session::read_first_packet() {
       has_tls = true;
     }
     first_packet_ = pgwire::first_packet(unprocessed_input_);
-    if (first_packet_.kind == Kind::kInvalid) return invalid;
+    if (first_packet_.kind == Kind::kInvalid) return invalid_packet_error;
     if (first_packet_.kind == Kind::kIncomplete) {
       const std::string_view bytes = client_->read();
       if (bytes.empty()) return std::nullopt;
@@ -388,7 +388,7 @@ inline Session::MaybeError Session::read_first_packet() {
     }
     unprocessed_input_.erase(0, first_packet_.size_bytes);
     if (first_packet_.kind != Kind::kTls && first_packet_.kind != Kind::kGss) break;
-    if (!unprocessed_input_.empty() || has_tls || ++requests > 2) return invalid;
+    if (!unprocessed_input_.empty() || has_tls || ++requests > 2) return invalid_packet_error;
     has_tls = first_packet_.kind == Kind::kTls && connection_.tls != nullptr;
     (void)client_->write(has_tls ? "S" : "N");
     if (has_tls) client_ = std::make_shared<TlsPipe>(client_, connection_.tls);
@@ -623,11 +623,12 @@ inline Session::MaybeError Session::authorize() {
 // function.
 inline bool Session::may_forward_request_now(std::string_view bytes) {
   has_sent_terminate_ = bytes.ends_with(pgwire::Body().message('X'));
-  constexpr std::string_view kKeyword = "database";
+  constexpr std::string_view kDatabaseKeyword = "database";
   if (!primary_ || primary_->outbox.is_initial_scan_done()) return true;
   const std::string text = previous_request_tail_ + to_lower(bytes);
-  previous_request_tail_ = text.substr(text.size() - std::min(text.size(), kKeyword.size()));
-  return text.find(kKeyword) == std::string::npos;
+  previous_request_tail_ =
+      text.substr(text.size() - std::min(text.size(), kDatabaseKeyword.size()));
+  return text.find(kDatabaseKeyword) == std::string::npos;
 }
 
 inline Session::MaybeError Session::relay() {

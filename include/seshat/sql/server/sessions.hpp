@@ -140,22 +140,23 @@ class Sessions {
 inline Result<void> Sessions::listen() {
   using postgres::Port;
   const Config::Sql& config = environment_.config.sql;
-  Result<void> listens = listen_on(config.addr, "sql.addr", EndpointKind::kPort);
-  if (listens && !config.replica_addr.empty()) {
-    listens = listen_on(config.replica_addr, "sql.replica_addr", EndpointKind::kReplicaPort);
+  Result<void> listen_result = listen_on(config.addr, "sql.addr", EndpointKind::kPort);
+  if (listen_result && !config.replica_addr.empty()) {
+    listen_result = listen_on(config.replica_addr, "sql.replica_addr", EndpointKind::kReplicaPort);
   }
-  if (!listens) return listens;
+  if (!listen_result) return listen_result;
   for (const Port port : {Port::kPrimary, Port::kKeys}) {
     const std::string name = postgres::Home::socket(port);
     const std::string path = environment_.home.path(name);
     const auto endpoint_kind =
         port == Port::kKeys ? EndpointKind::kKeysSocket : EndpointKind::kPrimarySocket;
     const postgres::ActingAs owner = environment_.home.as_owner();
-    listens = acceptors_.listen_unix(path, [this, endpoint_kind](int, Acceptors::Socket& socket) {
-      add({release_to_pipe(socket), endpoint_kind, Caller::kNode});
-    });
-    if (!listens) {
-      return Error{"can't listen on " + path + " in node.data_dir: " + listens.error().text};
+    listen_result =
+        acceptors_.listen_unix(path, [this, endpoint_kind](int, Acceptors::Socket& socket) {
+          add({release_to_pipe(socket), endpoint_kind, Caller::kNode});
+        });
+    if (!listen_result) {
+      return Error{"can't listen on " + path + " in node.data_dir: " + listen_result.error().text};
     }
   }
   acceptors_.start("seshat-sql-port");

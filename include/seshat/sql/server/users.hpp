@@ -431,9 +431,9 @@ inline Result<std::string> Users::lock(const std::string& name, bool is_locked) 
 // session could make ALTER ROLE fail by changing the user's password. On PostgreSQL replicas,
 // `ResourceGuard` ends the sessions.
 inline Result<void> Users::lock_out(const std::string& name) {
-  constexpr int kRounds = 30;
+  constexpr int kMaxAttempts = 30;
   Result<void> locked = Error{};
-  for (int round = 0; round < kRounds; ++round) {
+  for (int round = 0; round < kMaxAttempts; ++round) {
     Result<std::string> ended =
         select_value("count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = " +
                      postgres::in_quotes(name) + " OR usesysid <> 10 AND NOT " +
