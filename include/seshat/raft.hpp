@@ -544,7 +544,7 @@ class Raft {
   // before serving a read (§8).
   [[nodiscard]] bool is_leader() const { return role_ == Role::kLeader; }
 
-  // Returns the leader to which clients should be redirected (§8), or 0 if none is known.
+  // Returns the leader to which clients should be redirected (§8), or 0 if it is unknown.
   [[nodiscard]] NodeId leader() const { return leader_; }
 
   // ---- Advanced: membership (§6) ----------------------------------------------------------------

@@ -219,11 +219,11 @@ class Membership {
   [[nodiscard]] std::string client_addr(NodeId id) const {
     return node_attribute(id, &Hello::client_addr, &NodeInfo::client_addr);
   }
-  // Returns the TLS port of node `id`, on the host of client_addr(), or 0 if none is known.
+  // Returns the TLS port of node `id`, on the host of client_addr(), or 0 if it is unknown.
   [[nodiscard]] std::uint16_t client_tls_port(NodeId id) const {
     return node_attribute(id, &Hello::client_tls_port, &NodeInfo::client_tls_port);
   }
-  // Returns the address of the HTTP endpoint of node `id`, or "" if none is known.
+  // Returns the address of the HTTP endpoint of node `id`, or "" if it is unknown.
   [[nodiscard]] std::string http_addr(NodeId id) const {
     return node_attribute(id, &Hello::http_addr, &NodeInfo::http_addr);
   }
@@ -265,7 +265,7 @@ class Membership {
   [[nodiscard]] static bool has_never_started(const NodeInfo& info) {
     return is_active_or_joining(info) && info.incarnation == 0;
   }
-  // Returns the data directory id that node `id` is known to have, or 0 if none is known.
+  // Returns the data directory id of node `id`, or 0 if it is unknown.
   [[nodiscard]] std::uint64_t known_incarnation(NodeId id) const {
     if (record_) {
       const auto member = record_->members.find(id);

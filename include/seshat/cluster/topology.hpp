@@ -28,8 +28,8 @@ struct ClusterNode {
   std::uint16_t port = 0;
   std::uint16_t peer_port = 0;
   bool connected = false;
-  std::uint16_t tls_port = 0;  // TLS port for clients; 0: none is known
-  std::string http_addr = {};  // address of the HTTP endpoint; empty: none is known
+  std::uint16_t tls_port = 0;  // TLS port for clients; 0: unknown
+  std::string http_addr = {};  // address of the HTTP endpoint; empty: unknown
 
   // Returns the port to report to a client. As in Redis, a TLS client gets the TLS port if the node
   // has one.

@@ -156,7 +156,7 @@ inline void expiry_key(std::uint64_t expires_at_ms, std::string_view value_key, 
   return {kRemovalPrefix, static_cast<char>(hash >> 8), static_cast<char>(hash)};
 }
 
-// Reads the MachineState of a data group. If none is stored, returns kAbsent and sets `state` to
+// Reads the MachineState of a data group. If it is absent, returns kAbsent and sets `state` to
 // that of an empty group.
 [[nodiscard]] inline Lookup read_data_state(const OrderedMap& map, std::string& storage,
                                             MachineState& state) {

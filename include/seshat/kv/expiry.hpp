@@ -94,7 +94,7 @@ class Expiry final : public Waiter {
   // Makes the next round of scans read the expiry index from its beginning.
   void reset() { earliest_added_expiry_ms_ = 0; }
 
-  // Returns the scan to run now, or nullopt if none is due. `time_ms` is the leader's clock.
+  // Returns the scan to run now, or nullopt if no scan is due. `time_ms` is the leader's clock.
   [[nodiscard]] std::optional<ExpiryScan> begin(std::uint64_t now_ms, std::uint64_t time_ms) {
     if (state_ == State::kScanning || state_ == State::kRemoving) return std::nullopt;
     const std::uint64_t added_rows = std::exchange(added_rows_, 0);

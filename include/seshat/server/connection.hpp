@@ -353,7 +353,7 @@ class Connection {
   // Pub/Sub and invalidation messages that the running command has caused for its own client.
   std::vector<SharedText> deferred_messages_;
   bool needs_input_ = true;
-  // Whether a request is executing. Messages for the client go to deferred_messages_ meanwhile.
+  // Whether a request is executing. If so, messages for the client go to deferred_messages_.
   bool is_executing_ = false;
   bool is_closing_ = false;
 };

@@ -159,7 +159,7 @@ class EventLoop {
     record_iteration_start();
   }
   // Ends the iteration on the loop's thread, releases the loop's lock, and runs the work that other
-  // threads have queued meanwhile.
+  // threads have queued by then.
   void leave_iteration() {
     report_iteration_end();
     is_loop_thread_iterating_ = false;

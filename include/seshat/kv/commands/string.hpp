@@ -592,7 +592,7 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
     return true;
   });
   // get_strings() stops early if the enclosing transaction exceeds its limit. The reply is not used
-  // in that case, so none is written.
+  // in that case, so do not write it.
   if (lookup != Lookup::kFound || texts.size() < 2) return lookup;
   if (call.budget.is_urgent && !CommonSubsequence::is_quick_to_compute(texts[0], texts[1]))
     return Lookup::kNotInMemory;

@@ -228,7 +228,7 @@ class RowScanner {
   std::string next_row_key_;
   std::deque<std::string> unread_collections_;  // row key prefixes of the unread collections
   std::string next_page_;  // the next page to read in the first unread collection
-  // The collections that add_renamed_collection() has queued, so that none is queued twice.
+  // The collections that add_renamed_collection() has queued, to avoid duplicates.
   std::set<std::string> renamed_collections_;
   // How many more bytes the current read() may process.
   std::int64_t remaining_bytes_ = 0;
