@@ -65,14 +65,14 @@ constexpr std::uint64_t kPlentyMb = 2048;
 
 // Opens the log and the server, and serves clients. Returns the exit code.
 int serve(const seshat::Settings& settings, const seshat::ReloadSettings& reload) {
-  const seshat::CommandLine& line = settings.line;
+  const seshat::CommandLine& line = settings.command_line;
   if (line.config.storage.memory_mb < kPlentyMb) seshat::limit_malloc_arenas();
   const seshat::LogQueue queue(line.config.log.format);
   queue.flush_on_crash();
   seshat::make_stderr_nonblocking();
   const seshat::Logger logger(line.config.log.level, line.config.log.format, queue.sink());
   logger.set_levels(seshat::log_levels(line.config));
-  logger.limit_repeats();
+  logger.enable_rate_limit();
   for (const seshat::Problem& warning : line.warnings) logger.warn(warning.text());
   auto server = seshat::open_server(line.config, settings.credentials, logger, reload);
   if (!server) {
@@ -97,19 +97,19 @@ int run(int argc, char** argv) {
   const seshat::Environment environment = seshat::environment_of(environ);
   seshat::Arguments arguments(argv + (argc > 0 ? 1 : 0), argv + argc);
   if (const std::optional<int> exit_code =
-          seshat::cli::run(arguments, environment, std::cout, std::cerr)) {
+          seshat::cli::run_subcommand(arguments, environment, std::cout, std::cerr)) {
     return *exit_code;
   }
-  seshat::ignore_early_reloads();
+  seshat::ignore_sighup();
   const seshat::ReloadSettings load = [&] {
     return seshat::load_server_settings(arguments, environment);
   };
   const seshat::Settings settings = load();
-  const seshat::CommandLine& line = settings.line;
+  const seshat::CommandLine& line = settings.command_line;
   switch (line.action) {
     case seshat::CommandLine::Action::kShowHelp:
       std::fputs((seshat::help_text(argv[0], seshat::cli::kSubcommandUsage) +
-                  seshat::cli::subcommands_text())
+                  seshat::cli::subcommand_list_help())
                      .c_str(),
                  stdout);
       return 0;
@@ -130,13 +130,13 @@ int run(int argc, char** argv) {
 // glibc calls this before the constructors of the libraries.
 #ifdef __GLIBC__
 [[gnu::used, gnu::section(".preinit_array")]] constexpr auto kBeforeLibraries =
-    &seshat::handle_early_signals;
+    &seshat::unblock_exit_signals;
 #endif
 
 }  // namespace
 
 int main(int argc, char** argv) {
-  seshat::prepare_signals();
+  seshat::set_up_signal_handling();
   seshat::reserve_standard_fds();
   const int exit_code = run(argc, argv);
   return exit_code == 0 && !all_was_printed() ? seshat::cli::kOutputLost : exit_code;

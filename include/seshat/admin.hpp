@@ -4,9 +4,9 @@
 //
 //   event loop                                   the endpoint's thread
 //     record_loop_activity() ── time ───────────────> /live
-//     publish() <──── request_metrics() ───────────── /metrics, /health, /ready
+//     publish_metrics() <──── request_metrics() ───────────── /metrics, /health, /ready
 //         └────────── ServerMetrics ────────────────> the answer, or 503 if none comes in time
-//     events()  <──── listen() ────────────────────── /events
+//     event_feed()  <──── set_events_enabled() ────────────────────── /events
 //         └────────── lines of JSON ────────────────> all streams; slow ones miss some
 //
 // The endpoint never touches the state of the event loop. It asks for metrics only when a client
@@ -39,14 +39,14 @@ namespace seshat {
 class HttpEndpoint {
  public:
   struct Options {
-    int listener = -1;  // a listening socket; the endpoint closes it
-    HttpAccess access;
+    int listener_fd = -1;  // a listening socket; the endpoint closes it
+    HttpAccessRules access;
     HttpsFiles tls;
-    // Callback that asks the event loop to call publish() soon. It runs on the HTTP thread.
+    // Callback that asks the event loop to call publish_metrics() soon. It runs on the HTTP thread.
     std::function<void()> request_metrics;
-    // Callback that tells the event loop to start (true) or stop (false) writing to events(). It
+    // Callback that tells the event loop to start (true) or stop (false) writing to event_feed(). It
     // runs on the HTTP thread.
-    std::function<void(bool)> listen = [](bool) {};
+    std::function<void(bool)> set_events_enabled = [](bool) {};
     // Time limit of a connection, from accept to close. Event streams are exempt.
     std::chrono::milliseconds max_connection_time{10'000};
     std::size_t max_connections = 256;  // limit on open connections; must be at least 4
@@ -56,18 +56,18 @@ class HttpEndpoint {
 
   // ---- Any thread may call these functions. None of them waits for a client.
   // Passes fresh metrics to the endpoint, which answers the requests that wait for them.
-  virtual void publish(std::shared_ptr<const ServerMetrics> metrics) = 0;
+  virtual void publish_metrics(std::shared_ptr<const ServerMetrics> metrics) = 0;
   // Records that the event loop ran at `now_ms` (BootClock), so that /live can detect a hang.
   virtual void record_loop_activity(std::uint64_t now_ms) = 0;
   // Sets the password that HTTP clients must send. Changing it to a non-empty password closes all
   // event streams, so that browsers must authenticate again.
   virtual void set_password(std::string password) = 0;
   // Sets the HTTP addresses of all nodes. Web pages served by them may read this node's events.
-  virtual void set_members(std::vector<std::string> addresses) = 0;
+  virtual void set_member_addresses(std::vector<std::string> addresses) = 0;
   // Switches to new TLS files. Requests in flight are aborted.
   virtual void set_tls(HttpsFiles tls) = 0;
   // Returns the feed to which the event loop writes the events for /events.
-  [[nodiscard]] virtual EventFeed& events() = 0;
+  [[nodiscard]] virtual EventFeed& event_feed() = 0;
 
   // Maximum age of cached metrics that may still be served.
   static constexpr std::uint64_t kMaxMetricsAgeMs = 100;

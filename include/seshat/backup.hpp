@@ -48,16 +48,16 @@ namespace seshat::backup {
 inline constexpr std::size_t kBlockSizeBytes = 1 << 20;
 
 // Writes a backup file, as compressed blocks of records.
-class Writer final : public Sink {
+class Writer final : public RecordSink {
  public:
   using Write = std::function<Result<void>(std::string_view bytes)>;
 
-  Writer(const Info& info, Write write);
+  Writer(const BackupInfo& info, Write write);
   // Appends a chunk of the SQL database. Call it before add().
   [[nodiscard]] Result<void> add_sql(std::string_view bytes);
   // Replaces the metadata given to the constructor. A backup with SQL needs this, because its
   // metadata is known only after the SQL data was written. Call it before add().
-  void set_info(const Info& info);
+  void set_info(const BackupInfo& info);
   [[nodiscard]] Result<void> add(const Record& record) override;
   // Writes the buffered records and the END block. The backup is complete only after this.
   [[nodiscard]] Result<void> finish() override;
@@ -71,18 +71,18 @@ class Writer final : public Sink {
     void operator()(ZSTD_CCtx* context) const { ZSTD_freeCCtx(context); }
   };
 
-  Write write_;
+  Write write_callback_;
   std::unique_ptr<ZSTD_CCtx, ContextDeleter> zstd_{ZSTD_createCCtx()};
-  std::string info_;     // contents of the INFO block; empty once it is written
-  std::string records_;  // encoded records that are not written yet
-  std::string block_;    // reusable buffer for one compressed block
+  std::string unwritten_info_text_;  // contents of the INFO block; empty once it is written
+  std::string unwritten_records_;    // encoded records that are not written yet
+  std::string block_;                // reusable buffer for one compressed block
   std::uint32_t checksum_ = 0;
   std::uint64_t record_count_ = 0;
   bool has_written_header_ = false;
 };
 
 // Reads the records of a backup file, and verifies its checksums.
-class Reader final : public Source {
+class Reader final : public RecordSource {
  public:
   // Reads up to `size` bytes into `into`, and returns how many. A short read means end of file.
   using Read = std::function<Result<std::size_t>(char* into, std::size_t size)>;
@@ -91,33 +91,33 @@ class Reader final : public Source {
   // chunks, if there is one. Error messages say "the file"; the caller adds its name.
   [[nodiscard]] static Result<std::unique_ptr<Reader>> open(Read read, Writer::Write on_sql = {}) {
     std::unique_ptr<Reader> reader(new Reader(std::move(read)));
-    reader->on_sql_ = std::move(on_sql);
+    reader->on_sql_chunk_ = std::move(on_sql);
     if (Result<void> begun = reader->read_header(); !begun) return begun.error();
     return reader;
   }
 
-  [[nodiscard]] const Info& info() const override { return info_; }
+  [[nodiscard]] const BackupInfo& info() const override { return info_; }
   // Reads the next record. Returns false only at the end of a complete, undamaged file.
   [[nodiscard]] Result<bool> next(Record& record) override;
 
  private:
-  explicit Reader(Read read) : read_(std::move(read)) {}
+  explicit Reader(Read read) : read_callback_(std::move(read)) {}
   [[nodiscard]] Result<void> read_header();
   // Reads the next block. Appends its contents to records_ if it is a DATA block.
   [[nodiscard]] Result<void> read_block();
   [[nodiscard]] Result<void> check_end_block(std::string_view contents);
   // Reads the next `size` bytes of the file into `block_`. Fails if the file ends earlier.
-  [[nodiscard]] Result<void> read(std::size_t size) {
+  [[nodiscard]] Result<void> read_into_block(std::size_t size) {
     block_.resize(size);
-    const Result<std::size_t> got = read_(block_.data(), size);
+    const Result<std::size_t> got = read_callback_(block_.data(), size);
     if (!got) return got.error();
-    read_bytes_ += *got;
+    bytes_read_ += *got;
     if (*got == size) return {};
     return Error{
-        "the file is incomplete: it ends after " + std::to_string(read_bytes_) +
+        "the file is incomplete: it ends after " + std::to_string(bytes_read_) +
         " bytes, before the end of the backup; use another copy of it, or an older backup"};
   }
-  [[nodiscard]] Result<void> decompress(std::size_t size, std::string& out) {
+  [[nodiscard]] Result<void> decompress_block(std::size_t size, std::string& out) {
     const std::size_t before = out.size();
     out.resize(before + size);
     const std::size_t got =
@@ -126,7 +126,7 @@ class Reader final : public Source {
     return corruption_error("a block can't be decompressed");
   }
   [[nodiscard]] Error corruption_error(std::string_view why) const {
-    return Error{"the file is damaged near byte " + std::to_string(read_bytes_) + ": " +
+    return Error{"the file is damaged near byte " + std::to_string(bytes_read_) + ": " +
                  std::string(why) + "; use another copy of it, or an older backup"};
   }
 
@@ -134,20 +134,20 @@ class Reader final : public Source {
     void operator()(ZSTD_DCtx* context) const { ZSTD_freeDCtx(context); }
   };
 
-  Read read_;
+  Read read_callback_;
   // The optional callback that receives the backup's SQL database in chunks.
-  Writer::Write on_sql_;
+  Writer::Write on_sql_chunk_;
   std::unique_ptr<ZSTD_DCtx, ContextDeleter> zstd_{ZSTD_createDCtx()};
-  Info info_;
+  BackupInfo info_;
   std::string records_;           // decompressed contents of DATA blocks
   std::size_t parsed_bytes_ = 0;  // bytes of `records_` that were already parsed
   std::string block_;
   std::uint32_t checksum_ = 0;
   std::uint64_t record_count_ = 0;
-  std::uint64_t read_bytes_ = 0;
+  std::uint64_t bytes_read_ = 0;
   bool has_read_end_block_ = false;
   // Whether the backup's INFO block has been read.
-  bool has_info_ = false;
+  bool has_read_info_block_ = false;
 };
 
 // =================================================================================================
@@ -160,16 +160,16 @@ inline constexpr std::string_view kMagic = "seshat backup ";
 inline constexpr std::string_view kFileHeader = "seshat backup 1\n";
 inline constexpr std::string_view kFileHeaderWithSql = "seshat backup 2\n";
 // The four-byte tags that identify the kinds of blocks in a backup file.
-inline constexpr std::string_view kSqlBlock = "SQL ";
-inline constexpr std::string_view kInfoBlock = "INFO";
-inline constexpr std::string_view kDataBlock = "DATA";
-inline constexpr std::string_view kEndBlock = "END ";
+inline constexpr std::string_view kSqlBlockTag = "SQL ";
+inline constexpr std::string_view kInfoBlockTag = "INFO";
+inline constexpr std::string_view kDataBlockTag = "DATA";
+inline constexpr std::string_view kEndBlockTag = "END ";
 inline constexpr std::size_t kBlockHeaderBytes = 16;
 // The zstd level. It is a fast one, because compression competes with client writes for the CPU.
 inline constexpr int kCompressionLevel = 1;
 
 // Appends a line "name value", the format of INFO and END blocks.
-inline void append_line(std::string_view name, std::string_view value, std::string& out) {
+inline void append_field(std::string_view name, std::string_view value, std::string& out) {
   out.append(name).append(" ").append(value) += '\n';
 }
 
@@ -186,40 +186,40 @@ inline std::string_view field_value(std::string_view name, std::string_view line
 }
 
 // Finds the line "<name> <number>" in `lines` and returns the number, or 0 if there is none.
-inline std::uint64_t field_number(std::string_view name, std::string_view lines) {
+inline std::uint64_t numeric_field_value(std::string_view name, std::string_view lines) {
   return parse_number<std::uint64_t>(field_value(name, lines)).value_or(0);
 }
 
 // Returns the text of the backup file's INFO block.
-inline std::string format_info(const Info& info) {
+inline std::string format_info(const BackupInfo& info) {
   std::string lines;
-  append_line("cluster", info.cluster_id, lines);
-  append_line("index", std::to_string(info.index), lines);
-  append_line("term", std::to_string(info.term), lines);
-  append_line("taken-at-ms", std::to_string(info.taken_at_ms), lines);
-  append_line("keys", std::to_string(info.key_count), lines);
-  append_line("version", info.version, lines);
-  if (info.keeps_database_0) append_line("keep-database-0", "yes", lines);
-  if (info.has_sql_file) append_line("sql", "yes", lines);
-  if (info.has_databases_above_15) append_line("high-databases", "yes", lines);
+  append_field("cluster", info.cluster_id, lines);
+  append_field("index", std::to_string(info.index), lines);
+  append_field("term", std::to_string(info.term), lines);
+  append_field("taken-at-ms", std::to_string(info.taken_at_ms), lines);
+  append_field("keys", std::to_string(info.key_count), lines);
+  append_field("version", info.version, lines);
+  if (info.is_database_0_unsharded) append_field("keep-database-0", "yes", lines);
+  if (info.has_sql_file) append_field("sql", "yes", lines);
+  if (info.has_databases_above_15) append_field("high-databases", "yes", lines);
   for (const auto& [shard, index, term] : info.shards) {
-    append_line("shard",
-                std::to_string(shard) + " " + std::to_string(index) + " " + std::to_string(term),
-                lines);
+    append_field("shard",
+                 std::to_string(shard) + " " + std::to_string(index) + " " + std::to_string(term),
+                 lines);
   }
   return lines;
 }
 
 // Parses a backup's metadata from its text form.
-inline Info parse_info(std::string_view lines) {
-  Info info;
+inline BackupInfo parse_info(std::string_view lines) {
+  BackupInfo info;
   info.cluster_id = field_value("cluster", lines);
-  info.index = field_number("index", lines);
-  info.term = field_number("term", lines);
-  info.taken_at_ms = field_number("taken-at-ms", lines);
-  info.key_count = field_number("keys", lines);
+  info.index = numeric_field_value("index", lines);
+  info.term = numeric_field_value("term", lines);
+  info.taken_at_ms = numeric_field_value("taken-at-ms", lines);
+  info.key_count = numeric_field_value("keys", lines);
   info.version = field_value("version", lines);
-  info.keeps_database_0 = field_value("keep-database-0", lines) == "yes";
+  info.is_database_0_unsharded = field_value("keep-database-0", lines) == "yes";
   info.has_sql_file = field_value("sql", lines) == "yes";
   info.has_databases_above_15 = field_value("high-databases", lines) == "yes";
   std::istringstream text{std::string(lines)};
@@ -235,18 +235,20 @@ inline Info parse_info(std::string_view lines) {
 
 // ---- Writer -------------------------------------------------------------------------------------
 
-inline Writer::Writer(const Info& info, Write write)
-    : write_(std::move(write)), info_(detail::format_info(info)) {}
+inline Writer::Writer(const BackupInfo& info, Write write)
+    : write_callback_(std::move(write)), unwritten_info_text_(detail::format_info(info)) {}
 
 inline Result<void> Writer::write_block(std::string_view kind, std::string_view contents) {
   if (!std::exchange(has_written_header_, true)) {
     const std::string_view beginning =
-        kind == detail::kSqlBlock ? detail::kFileHeaderWithSql : detail::kFileHeader;
+        kind == detail::kSqlBlockTag ? detail::kFileHeaderWithSql : detail::kFileHeader;
     checksum_ = crc32c(beginning);
-    if (Result<void> written = write_(beginning); !written) return written;
+    if (Result<void> written = write_callback_(beginning); !written) return written;
   }
-  if (kind != detail::kSqlBlock && !info_.empty()) {
-    if (Result<void> written = write_block(detail::kInfoBlock, std::exchange(info_, {})); !written)
+  if (kind != detail::kSqlBlockTag && !unwritten_info_text_.empty()) {
+    if (Result<void> written =
+            write_block(detail::kInfoBlockTag, std::exchange(unwritten_info_text_, {}));
+        !written)
       return written;
   }
   const std::size_t bound_bytes = ZSTD_compressBound(contents.size());
@@ -265,14 +267,16 @@ inline Result<void> Writer::write_block(std::string_view kind, std::string_view 
       crc32c(std::string_view(block_).substr(detail::kBlockHeaderBytes), crc32c(head, checksum_));
   append_little_endian(head, checksum_, 4);
   block_.replace(0, head.size(), head);
-  return write_(block_);
+  return write_callback_(block_);
 }
 
-inline void Writer::set_info(const Info& info) { info_ = detail::format_info(info); }
+inline void Writer::set_info(const BackupInfo& info) {
+  unwritten_info_text_ = detail::format_info(info);
+}
 
 inline Result<void> Writer::add_sql(std::string_view bytes) {
   for (std::size_t at = 0; at < bytes.size(); at += kBlockSizeBytes) {
-    if (Result<void> written = write_block(detail::kSqlBlock, bytes.substr(at, kBlockSizeBytes));
+    if (Result<void> written = write_block(detail::kSqlBlockTag, bytes.substr(at, kBlockSizeBytes));
         !written)
       return written;
   }
@@ -280,30 +284,32 @@ inline Result<void> Writer::add_sql(std::string_view bytes) {
 }
 
 inline Result<void> Writer::add(const Record& record) {
-  append_record(record, records_);
+  append_record(record, unwritten_records_);
   ++record_count_;
-  std::string_view rest = records_;
+  std::string_view rest = unwritten_records_;
   for (; rest.size() >= kBlockSizeBytes; rest.remove_prefix(kBlockSizeBytes)) {
-    Result<void> written = write_block(detail::kDataBlock, rest.substr(0, kBlockSizeBytes));
+    Result<void> written = write_block(detail::kDataBlockTag, rest.substr(0, kBlockSizeBytes));
     if (!written) return written;
   }
-  if (rest.size() < records_.size()) records_.erase(0, records_.size() - rest.size());
+  if (rest.size() < unwritten_records_.size())
+    unwritten_records_.erase(0, unwritten_records_.size() - rest.size());
   return {};
 }
 
 inline Result<void> Writer::finish() {
-  if (!records_.empty()) {
-    if (Result<void> written = write_block(detail::kDataBlock, records_); !written) return written;
+  if (!unwritten_records_.empty()) {
+    if (Result<void> written = write_block(detail::kDataBlockTag, unwritten_records_); !written)
+      return written;
   }
   std::string end;
-  detail::append_line("records", std::to_string(record_count_), end);
-  return write_block(detail::kEndBlock, end);
+  detail::append_field("records", std::to_string(record_count_), end);
+  return write_block(detail::kEndBlockTag, end);
 }
 
 // ---- Reader -------------------------------------------------------------------------------------
 
 inline Result<void> Reader::read_header() {
-  Result<void> done = read(detail::kFileHeader.size());
+  Result<void> done = read_into_block(detail::kFileHeader.size());
   if (!block_.starts_with(detail::kMagic)) return Error{"this is not a backup made by seshat"};
   if (!done) return done;
   if (block_ != detail::kFileHeader && block_ != detail::kFileHeaderWithSql) {
@@ -312,12 +318,12 @@ inline Result<void> Reader::read_header() {
         "that made it, or a newer one"};
   }
   checksum_ = crc32c(block_);
-  while (done && !has_info_) done = read_block();
+  while (done && !has_read_info_block_) done = read_block();
   return done;
 }
 
 inline Result<void> Reader::read_block() {
-  if (Result<void> done = read(detail::kBlockHeaderBytes); !done) return done;
+  if (Result<void> done = read_into_block(detail::kBlockHeaderBytes); !done) return done;
   const std::string kind = block_.substr(0, 4);
   const auto number_at = [this](std::size_t at) {
     return read_little_endian(std::string_view(block_).substr(at, 4));
@@ -329,19 +335,20 @@ inline Result<void> Reader::read_block() {
     return corruption_error("a block has an impossible size");
   }
   checksum_ = crc32c(std::string_view(block_).substr(0, 12), checksum_);
-  if (Result<void> done = read(size); !done) return done;
+  if (Result<void> done = read_into_block(size); !done) return done;
   checksum_ = crc32c(block_, checksum_);
   if (checksum_ != checksum) return corruption_error("a checksum is wrong");
-  if (has_info_ == (kind == detail::kInfoBlock || kind == detail::kSqlBlock))
+  if (has_read_info_block_ == (kind == detail::kInfoBlockTag || kind == detail::kSqlBlockTag))
     return corruption_error("its blocks are in the wrong order");
-  if (kind == detail::kDataBlock) return decompress(contents_size, records_);
+  if (kind == detail::kDataBlockTag) return decompress_block(contents_size, records_);
   std::string lines;
-  if (Result<void> done = decompress(contents_size, lines); !done) return done;
-  if (kind == detail::kSqlBlock) return on_sql_ ? on_sql_(lines) : Result<void>();
-  if (kind == detail::kEndBlock) return check_end_block(lines);
-  if (kind != detail::kInfoBlock) return corruption_error("it contains an unknown kind of block");
+  if (Result<void> done = decompress_block(contents_size, lines); !done) return done;
+  if (kind == detail::kSqlBlockTag) return on_sql_chunk_ ? on_sql_chunk_(lines) : Result<void>();
+  if (kind == detail::kEndBlockTag) return check_end_block(lines);
+  if (kind != detail::kInfoBlockTag)
+    return corruption_error("it contains an unknown kind of block");
   info_ = detail::parse_info(lines);
-  has_info_ = true;
+  has_read_info_block_ = true;
   return {};
 }
 
@@ -352,7 +359,7 @@ inline Result<void> Reader::check_end_block(std::string_view contents) {
     return corruption_error("some records are missing");
   }
   char extra_byte = 0;
-  const Result<std::size_t> got = read_(&extra_byte, 1);
+  const Result<std::size_t> got = read_callback_(&extra_byte, 1);
   if (!got) return got.error();
   return *got == 0 ? Result<void>() : corruption_error("something follows the end of the backup");
 }

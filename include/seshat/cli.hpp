@@ -11,7 +11,7 @@
 // While the cluster is not ready (during an election, for example), the request is repeated for
 // some time. `seshat join` starts a node with --join instead.
 //
-// Threads: run() blocks its caller.
+// Threads: run_subcommand() blocks its caller.
 #ifndef SESHAT_CLI_HPP
 #define SESHAT_CLI_HPP
 
@@ -56,8 +56,9 @@ namespace seshat::cli {
 // Runs the subcommand named by the first of `arguments`, which exclude the program name, and
 // returns the exit code. Returns nullopt for `join` or if there is no subcommand: the caller must
 // then start a node, with `arguments` as its flags.
-[[nodiscard]] std::optional<int> run(Arguments& arguments, const Environment& environment,
-                                     std::ostream& out, std::ostream& err);
+[[nodiscard]] std::optional<int> run_subcommand(Arguments& arguments,
+                                                const Environment& environment, std::ostream& out,
+                                                std::ostream& err);
 
 // =================================================================================================
 // Bodies
@@ -77,7 +78,7 @@ inline std::optional<HostPort> parse_host_port(const std::string& text) {
 
 // Returns whether `flag` is one that users may mistake for --addr, because it sets the address in
 // redis-cli or in the Seshat server.
-inline bool is_address_flag(std::string_view flag) {
+inline bool resembles_addr_flag(std::string_view flag) {
   return flag == "--port" || flag == "-p" || flag == "--host" || flag == "--client-addr";
 }
 
@@ -86,17 +87,17 @@ class ArgumentParser {
  public:
   ArgumentParser(const Subcommand& subcommand, std::span<const std::string> words,
                  const Environment& environment)
-      : remaining_words_(words), environment_(environment) {
+      : remaining_arguments_(words), environment_(environment) {
     options_.subcommand = &subcommand;
   }
 
   [[nodiscard]] Result<Options> parse() {
-    while (!remaining_words_.empty() && first_error_.empty()) {
-      const std::string& word = take_word();
-      word.starts_with("-") && word != "-" ? read_flag(word) : read_argument(word);
+    while (!remaining_arguments_.empty() && first_error_.empty()) {
+      const std::string& word = take_argument();
+      word.starts_with("-") && word != "-" ? read_flag(word) : read_positional_argument(word);
     }
     if (first_error_.empty() && options_.help) return options_;
-    check_argument();
+    validate_options();
     if (options_.subcommand->is_import) read_import_source();
     resolve_connection_options();
     if (!first_error_.empty()) return Error{first_error_};
@@ -107,9 +108,9 @@ class ArgumentParser {
   void record_usage_error(std::string problem) {
     if (first_error_.empty()) first_error_ = std::move(problem);
   }
-  const std::string& take_word() {
-    const std::string& word = remaining_words_.front();
-    remaining_words_ = remaining_words_.subspan(1);
+  const std::string& take_argument() {
+    const std::string& word = remaining_arguments_.front();
+    remaining_arguments_ = remaining_arguments_.subspan(1);
     return word;
   }
   // Returns the value of an environment variable, or an empty string if it is not set.
@@ -118,7 +119,7 @@ class ArgumentParser {
     return found == environment_.end() ? std::string() : found->second;
   }
 
-  void read_argument(const std::string& word) {
+  void read_positional_argument(const std::string& word) {
     const Subcommand& subcommand = *options_.subcommand;
     if (subcommand.is_backup && word == "verify" && !options_.verify) {
       options_.verify = true;
@@ -132,15 +133,15 @@ class ArgumentParser {
       options_.argument = word;
       if (!subcommand.takes_command) return;
       options_.command.assign(1, word);
-      options_.command.insert(options_.command.end(), remaining_words_.begin(),
-                              remaining_words_.end());
-      remaining_words_ = {};
+      options_.command.insert(options_.command.end(), remaining_arguments_.begin(),
+                              remaining_arguments_.end());
+      remaining_arguments_ = {};
     }
   }
 
   // Records a usage error if the positional argument is missing or invalid, or if the flags
   // conflict.
-  void check_argument() {
+  void validate_options() {
     const Subcommand& subcommand = *options_.subcommand;
     if (subcommand.moves_keys) return record_usage_error(move_usage_error(options_));
     if (!subcommand.argument.empty() && options_.argument.empty()) {
@@ -165,7 +166,7 @@ class ArgumentParser {
     if (subcommand.is_restore && options_.data_dir.empty() != options_.targets_running_cluster) {
       record_usage_error("say either --data-dir DIR or --into HOST:PORT");
     }
-    if (options_.shards != 0 && options_.targets_running_cluster) {
+    if (options_.shard_count != 0 && options_.targets_running_cluster) {
       record_usage_error("--shards is for --data-dir: a running cluster has its shards already");
     }
   }
@@ -177,18 +178,19 @@ class ArgumentParser {
     const std::string name = word.substr(0, equals);
     if (equals == std::string::npos && read_boolean_flag(name)) return;
     const auto is_known = [&](const SubcommandFlag& flag) {
-      return flag.name == name && !flag.argument.empty() && has_flag(*options_.subcommand, flag);
+      return flag.name == name && !flag.argument.empty() &&
+             accepts_flag(*options_.subcommand, flag);
     };
     if (std::ranges::none_of(kSubcommandFlags, is_known)) {
-      record_usage_error(is_address_flag(name) && !options_.subcommand->is_restore
+      record_usage_error(resembles_addr_flag(name) && !options_.subcommand->is_restore
                              ? "unknown flag " + name + "; --addr HOST:PORT names the node to ask"
                              : "unknown flag, or a flag that takes no value: " + word);
     } else if (equals != std::string::npos) {
       read_flag_value(name, word.substr(equals + 1));
-    } else if (remaining_words_.empty()) {
+    } else if (remaining_arguments_.empty()) {
       record_usage_error(name + " needs a value");
     } else {
-      read_flag_value(name, take_word());
+      read_flag_value(name, take_argument());
     }
   }
 
@@ -222,18 +224,18 @@ class ArgumentParser {
       std::string& destination;
       std::string_view value_description;
     };
-    auto& [certificate, private_key, authority] = options_.source_tls;
+    auto& [certificate, private_key, ca_certificates] = options_.source_tls;
     for (const auto& [flag, destination, value_description] :
          {StringFlag{"--config", config_file_, "a file"}, StringFlag{"--user", user_, "a name"},
           StringFlag{"--data-dir", options_.data_dir, "a directory"},
           StringFlag{"--slots", options_.slots, "a range"},
           StringFlag{"--database", options_.database, "a number"},
           StringFlag{"--to", options_.target_shard, "a shard"},
-          StringFlag{"--until", until_text_, "a time"},
+          StringFlag{"--until", until_flag_value_, "a time"},
           StringFlag{"--archive", archive_dir_, "a directory"},
-          StringFlag{certificate.key, certificate.path, "a file"},
-          StringFlag{private_key.key, private_key.path, "a file"},
-          StringFlag{authority.key, authority.path, "a file"}}) {
+          StringFlag{certificate.setting_name, certificate.path, "a file"},
+          StringFlag{private_key.setting_name, private_key.path, "a file"},
+          StringFlag{ca_certificates.setting_name, ca_certificates.path, "a file"}}) {
       if (name != flag) continue;
       destination = value;
       if (value.empty()) record_usage_error(name + " needs " + std::string(value_description));
@@ -245,9 +247,9 @@ class ArgumentParser {
       options_.fallback_addresses.push_back(options_.address);
       read_flag_value(name, value.substr(0, value.rfind(',')));
     } else if (name == "--addr" || name == "--into") {
-      addr_ = value;
+      addr_flag_value_ = value;
       options_.targets_running_cluster = name == "--into";
-      read_address(name, options_.subcommand->is_import ? strip_database_suffix(value) : value);
+      read_address(name, options_.subcommand->is_import ? take_database_suffix(value) : value);
     } else if (name == "--every") {
       options_.backup_interval_secs = parse_duration_secs(value);
       if (options_.backup_interval_secs != 0) return;
@@ -256,13 +258,13 @@ class ArgumentParser {
     } else if (name == "--shard") {
       options_.shard = parse_flag_number(name, value, 1, 1'000'000, "the number of a shard");
     } else if (name == "--shards") {
-      options_.shards = parse_flag_number(name, value, 1, kMaxShards, "a number from 1 to 32");
+      options_.shard_count = parse_flag_number(name, value, 1, kMaxShards, "a number from 1 to 32");
     } else if (name == "--timeout") {
-      options_.timeout_ms =
+      options_.retry_timeout_ms =
           1000 * parse_flag_number(name, value, 0, 3600, "a number of seconds from 0 to 3600");
     } else {
       has_id_flag_ = has_id_flag_ || name == "--id";
-      (name == "--keep" ? options_.backups_to_keep : options_.id) =
+      (name == "--keep" ? options_.backups_to_keep : options_.node_id) =
           parse_flag_number(name, value, 1, 1'000'000, "a number from 1 to 1000000");
     }
   }
@@ -278,20 +280,20 @@ class ArgumentParser {
 
   // Converts a duration such as "90m" to seconds. Returns 0 unless it is between 1s and 365d.
   [[nodiscard]] static std::uint64_t parse_duration_secs(std::string_view time) {
-    constexpr std::string_view kUnits = "smhd";
-    constexpr std::array<std::int64_t, 4> kUnitSecs = {1, 60, 3600, 86'400};
+    constexpr std::string_view kUnitLetters = "smhd";
+    constexpr std::array<std::int64_t, 4> kSecondsPerUnit = {1, 60, 3600, 86'400};
     constexpr std::int64_t kMaxDurationSecs = 365 * 86'400;
-    const std::size_t unit = time.empty() ? std::string_view::npos : kUnits.find(time.back());
+    const std::size_t unit = time.empty() ? std::string_view::npos : kUnitLetters.find(time.back());
     if (unit == std::string_view::npos) return 0;
     const auto number = resp::parse_integer(time.substr(0, time.size() - 1));
-    if (!number || *number < 1 || *number > kMaxDurationSecs / kUnitSecs[unit]) return 0;
-    return static_cast<std::uint64_t>(*number * kUnitSecs[unit]);
+    if (!number || *number < 1 || *number > kMaxDurationSecs / kSecondsPerUnit[unit]) return 0;
+    return static_cast<std::uint64_t>(*number * kSecondsPerUnit[unit]);
   }
 
   // ---- Servers
 
   // Splits HOST:PORT/DATABASE: stores the database, if any, in the options and returns HOST:PORT.
-  [[nodiscard]] std::string strip_database_suffix(const std::string& text) {
+  [[nodiscard]] std::string take_database_suffix(const std::string& text) {
     const std::size_t slash = text.rfind('/');
     if (slash != text.npos)
       options_.target_database = parse_number<std::uint16_t>(text.substr(slash + 1));
@@ -316,14 +318,14 @@ class ArgumentParser {
       record_usage_error(
           "the user name in the URL needs a password: set REDISCLI_AUTH in the environment");
     }
-    const auto& [certificate, private_key, authority] = options_.source_tls;
+    const auto& [certificate, private_key, ca_certificates] = options_.source_tls;
     if (certificate.path.empty() != private_key.path.empty()) {
       record_usage_error("--tls-cert-file and --tls-key-file belong together");
     }
     if (source->has_tls && !tls::kIsAvailable) {
-      record_usage_error("rediss://: " + std::string(tls::kNotAvailable));
+      record_usage_error("rediss://: " + std::string(tls::kNotAvailableMessage));
     }
-    if (!source->has_tls && !(certificate.path.empty() && authority.path.empty())) {
+    if (!source->has_tls && !(certificate.path.empty() && ca_certificates.path.empty())) {
       record_usage_error("the --tls-...-file flags are for a URL that begins with rediss://");
     }
   }
@@ -367,13 +369,13 @@ class ArgumentParser {
         has_file ? Arguments{"--config", config_file_} : Arguments{}, environment_);
     if (options_.subcommand->takes_until_flag) resolve_archive_options(line.config.sql);
     if (has_file && !has_id_flag_ && line.locations.contains("node.id"))
-      options_.id = line.config.node.id;
+      options_.node_id = line.config.node.id;
     const Config::Client& client = line.config.client;
-    const bool has_address = !has_file || !addr_.empty();
+    const bool has_address = !has_file || !addr_flag_value_.empty();
     const std::string addr =
         has_file ? line.config.node.client_addr : environment_variable("SESHAT_ADDR");
     if (!line.problems.empty() && !has_address) record_usage_error(line.problems.front().text());
-    if (addr_.empty() && !addr.empty()) {
+    if (addr_flag_value_.empty() && !addr.empty()) {
       read_address(has_file ? "node.client_addr" : "SESHAT_ADDR", addr);
     }
     if (!user_.empty()) options_.user = user_;
@@ -385,7 +387,7 @@ class ArgumentParser {
     }
     if (!uses_tls_ && !client.tls_only) return;
     if (!line.problems.empty()) record_usage_error(line.problems.front().text());
-    if (!tls::kIsAvailable) record_usage_error("--tls: " + std::string(tls::kNotAvailable));
+    if (!tls::kIsAvailable) record_usage_error("--tls: " + std::string(tls::kNotAvailableMessage));
     if (!has_address && client.tls_port == 0) {
       record_usage_error("--tls: " + config_file_ +
                          " has no client.tls_port; --addr HOST:PORT names one");
@@ -398,35 +400,37 @@ class ArgumentParser {
   // Validates --archive and --until, and stores them in `options_` together with the SQL settings.
   void resolve_archive_options(const Config::Sql& sql) {
     options_.sql = sql;
-    if (!archive_dir_.empty() || until_text_.empty()) options_.sql.archive_dir = archive_dir_;
-    if (until_text_.empty() && archive_dir_.empty()) return;
+    if (!archive_dir_.empty() || until_flag_value_.empty()) options_.sql.archive_dir = archive_dir_;
+    if (until_flag_value_.empty() && archive_dir_.empty()) return;
     if (backup::is_url(archive_dir_)) record_usage_error("--archive must be a directory");
     if (options_.subcommand->is_backup && !options_.verify) {
-      if (!until_text_.empty())
+      if (!until_flag_value_.empty())
         record_usage_error("--until is for a restore, and for backup verify");
       if (options_.backups_to_keep == 0)
         record_usage_error("--archive deletes old WAL, and needs --every TIME and --keep NUMBER");
       return;
     }
-    options_.until_us =
-        until_text_ == "latest" ? postgres::RestoredDatabase::kLatest : parse_time_us(until_text_);
-    if (until_text_.empty()) record_usage_error("--archive needs --until TIME, or --until latest");
+    options_.until_us = until_flag_value_ == "latest"
+                            ? postgres::DatabaseRestorer::kUntilLatestCommit
+                            : parse_time_us(until_flag_value_);
+    if (until_flag_value_.empty())
+      record_usage_error("--archive needs --until TIME, or --until latest");
     if (!options_.until_us)
       record_usage_error(
-          "--until " + until_text_ +
+          "--until " + until_flag_value_ +
           ": write the time as '2027-01-31 14:05:00+01' or 2027-01-31T13:05:00Z, or say latest");
     if (options_.targets_running_cluster) record_usage_error("--until is for --data-dir");
     if (options_.sql.archive_dir.empty())
       record_usage_error("--until needs --archive DIR, the sql.archive_dir of the nodes");
   }
 
-  std::span<const std::string> remaining_words_;
+  std::span<const std::string> remaining_arguments_;
   const Environment& environment_;
   Options options_;
-  std::string first_error_;  // the first error; empty: none
-  std::string addr_;         // value of --addr or --into
+  std::string first_error_;      // the first error; empty: none
+  std::string addr_flag_value_;  // value of --addr or --into
   std::string archive_dir_;
-  std::string until_text_;  // value of --until
+  std::string until_flag_value_;  // value of --until
   bool has_id_flag_ = false;
   std::string user_;  // value of --user
   std::string config_file_;
@@ -436,9 +440,9 @@ class ArgumentParser {
 }  // namespace detail
 
 // Parses the arguments that follow the name of the subcommand.
-[[nodiscard]] inline Result<Options> parse(const Subcommand& subcommand,
-                                           std::span<const std::string> words,
-                                           const Environment& environment) {
+[[nodiscard]] inline Result<Options> parse_options(const Subcommand& subcommand,
+                                                   std::span<const std::string> words,
+                                                   const Environment& environment) {
   return detail::ArgumentParser(subcommand, words, environment).parse();
 }
 
@@ -446,21 +450,21 @@ class ArgumentParser {
 
 namespace detail {
 
-inline bool is_system_group(const resp::Value& row) { return number(row, "group") == 0U; }
+inline bool is_system_group(const resp::Value& row) { return field_as_number(row, "group") == 0U; }
 
 // Returns the text for the group column of a status table row.
-inline std::string group_cell(const resp::Value& row) {
-  if (cell(row, "kind") == "sql") return "sql";
-  if (cell(row, "kind") == "spare") return cell(row, "group") + "(spare)";
-  return is_system_group(row) ? "system" : cell(row, "group");
+inline std::string group_column_text(const resp::Value& row) {
+  if (field_as_text(row, "kind") == "sql") return "sql";
+  if (field_as_text(row, "kind") == "spare") return field_as_text(row, "group") + "(spare)";
+  return is_system_group(row) ? "system" : field_as_text(row, "group");
 }
 
 }  // namespace detail
 
 [[nodiscard]] inline std::string members_table(const resp::Value& members) {
-  using detail::cell;
+  using detail::field_as_text;
   const bool has_zones = std::ranges::any_of(members.elements, [](const resp::Value& member) {
-    const resp::Value* zone = detail::field(member, "zone");
+    const resp::Value* zone = detail::find_field(member, "zone");
     return zone != nullptr && !zone->text.empty();
   });
   std::vector<Table::Column> columns = {
@@ -469,16 +473,17 @@ inline std::string group_cell(const resp::Value& row) {
   if (has_zones) columns.push_back({"ZONE"});
   Table table(std::move(columns));
   for (const resp::Value& member : members.elements) {
-    const bool is_self = cell(member, "self") == "yes";
-    std::vector<std::string> cells = {cell(member, "id"),
-                                      cell(member, "client-addr"),
-                                      cell(member, "addr"),
-                                      cell(member, "state"),
-                                      is_self ? "asked" : cell(member, "connected"),
-                                      time_text(detail::number(member, "joined-at-ms").value_or(0)),
-                                      cell(member, "incarnation")};
-    if (has_zones) cells.push_back(cell(member, "zone"));
-    table.add(std::move(cells));
+    const bool is_self = field_as_text(member, "self") == "yes";
+    std::vector<std::string> cells = {
+        field_as_text(member, "id"),
+        field_as_text(member, "client-addr"),
+        field_as_text(member, "addr"),
+        field_as_text(member, "state"),
+        is_self ? "asked" : field_as_text(member, "connected"),
+        time_text(detail::field_as_number(member, "joined-at-ms").value_or(0)),
+        field_as_text(member, "incarnation")};
+    if (has_zones) cells.push_back(field_as_text(member, "zone"));
+    table.add_row(std::move(cells));
   }
   return table.text();
 }
@@ -486,11 +491,12 @@ inline std::string group_cell(const resp::Value& row) {
 // Formats the reply of SESHAT.STATUS as a table. Omits the system group and spare shards unless
 // `shows_all_groups` is set.
 [[nodiscard]] inline std::string status_table(const resp::Value& rows, bool shows_all_groups) {
-  using detail::cell;
+  using detail::field_as_text;
   std::set<std::string> groups;
   for (const resp::Value& row : rows.elements) {
-    if (shows_all_groups || (!detail::is_system_group(row) && cell(row, "kind") != "spare"))
-      groups.insert(detail::group_cell(row));
+    if (shows_all_groups ||
+        (!detail::is_system_group(row) && field_as_text(row, "kind") != "spare"))
+      groups.insert(detail::group_column_text(row));
   }
   const bool shows_group = groups.size() > 1;
   std::vector<Table::Column> columns = {{"NODE", Align::kRight}, {"ADDRESS"}};
@@ -503,19 +509,19 @@ inline std::string group_cell(const resp::Value& row) {
   columns.push_back({"STATE"});
   Table table(std::move(columns));
   for (const resp::Value& row : rows.elements) {
-    if (!groups.contains(detail::group_cell(row))) continue;
-    std::vector<std::string> cells = {cell(row, "node"), cell(row, "address")};
-    if (shows_group) cells.push_back(detail::group_cell(row));
+    if (!groups.contains(detail::group_column_text(row))) continue;
+    std::vector<std::string> cells = {field_as_text(row, "node"), field_as_text(row, "address")};
+    if (shows_group) cells.push_back(detail::group_column_text(row));
     for (const std::string_view name :
          {"role", "term", "commit", "applied", "lag", "log-entries"}) {
-      cells.push_back(cell(row, name));
+      cells.push_back(field_as_text(row, name));
     }
-    const auto size_bytes = detail::number(row, "log-bytes");
+    const auto size_bytes = detail::field_as_number(row, "log-bytes");
     cells.push_back(size_bytes ? size_text(*size_bytes) : "");
-    const std::string snapshot = cell(row, "snapshot");
+    const std::string snapshot = field_as_text(row, "snapshot");
     cells.push_back(snapshot == "0" ? "" : snapshot);  // snapshot index 0: no snapshot
-    cells.push_back(cell(row, "state"));
-    table.add(std::move(cells));
+    cells.push_back(field_as_text(row, "state"));
+    table.add_row(std::move(cells));
   }
   return table.text();
 }
@@ -547,11 +553,12 @@ inline std::string format_output(const Options& options, const resp::Value& repl
 // Returns a line with the time and age of the last backup, or an empty string if there was none.
 inline std::string last_backup_text(Client& client) {
   const std::uint64_t at_ms =
-      1000 * parse_number<std::uint64_t>(info_field(client, "persistence", "last_backup_time"))
-                 .value_or(0);
+      1000 *
+      parse_number<std::uint64_t>(fetch_info_field(client, "persistence", "last_backup_time"))
+          .value_or(0);
   return at_ms == 0 ? ""
                     : "last backup: " + time_text(at_ms) + ", " +
-                          age_text(at_ms, LeaderClock::wall_ms()) + "\n";
+                          age_text(at_ms, LeaderClock::system_time_ms()) + "\n";
 }
 
 inline std::string format_traced_reply(const Options& options, const TracedReply& traced) {
@@ -563,20 +570,20 @@ inline std::string format_traced_reply(const Options& options, const TracedReply
 }
 
 // Runs `seshat trace`, and returns the exit code. Follows MOVED redirections to the leader.
-inline int trace(Options options, std::ostream& out, std::ostream& err) {
+inline int run_trace(Options options, std::ostream& out, std::ostream& err) {
   constexpr int kMaxRedirections = 5;
   for (int redirections = 0;; ++redirections) {
     std::unique_ptr<Client> client;
-    Answer answer = connect(options, client);
-    if (answer.code != kDone) return fail(options, answer, out, err);
+    CommandOutcome answer = connect(options, client);
+    if (answer.exit_code != kDone) return report_failure(options, answer, out, err);
     const Result<TracedReply> traced =
-        run_traced(*client, options.command, deadline_in_ms(options.answer_timeout_ms));
+        run_traced(*client, options.command, deadline_after_ms(options.reply_timeout_ms));
     if (!traced) {
-      answer.code = kInProgress;
-      answer.problem = "no answer from " +
-                       join_address(options.address.host, options.address.port) + ": " +
-                       traced.error().text;
-      return fail(options, answer, out, err);
+      answer.exit_code = kInProgress;
+      answer.error_message = "no answer from " +
+                             join_address(options.address.host, options.address.port) + ": " +
+                             traced.error().text;
+      return report_failure(options, answer, out, err);
     }
     const resp::Value& reply = traced->reply;
     const bool is_error = reply.kind == resp::Kind::kError;
@@ -595,18 +602,20 @@ inline int trace(Options options, std::ostream& out, std::ostream& err) {
 }  // namespace detail
 
 // Sends the subcommand's request to a node, prints the reply, and returns the exit code.
-[[nodiscard]] inline int execute(const Options& options, std::ostream& out, std::ostream& err) {
-  if (options.subcommand->takes_command) return detail::trace(options, out, err);
+[[nodiscard]] inline int send_request_and_print(const Options& options, std::ostream& out,
+                                                std::ostream& err) {
+  if (options.subcommand->takes_command) return detail::run_trace(options, out, err);
   std::unique_ptr<Client> client;
-  const detail::Answer answer = detail::ask(options, detail::request_words(options), client, err);
-  if (answer.code == kDone) {
+  const detail::CommandOutcome answer =
+      detail::call_with_retries(options, detail::build_request(options), client, err);
+  if (answer.exit_code == kDone) {
     out << detail::format_output(options, answer.reply);
     if (options.subcommand->name == "shards" && !options.json) out << active_move_text(*client);
     if (options.subcommand->name == "status" && !options.json)
       out << detail::last_backup_text(*client);
     return kDone;
   }
-  return detail::fail(options, answer, out, err);
+  return detail::report_failure(options, answer, out, err);
 }
 
 // ---- Entry point --------------------------------------------------------------------------------
@@ -623,16 +632,16 @@ inline int print_usage_error(std::ostream& err, std::string_view what,
 // Returns advice for a user who gave `seshat join` a client port instead of a peer port. Returns
 // nullopt if no Redis-protocol server answers at `address`.
 inline std::optional<std::string> advice_for_client_port(const HostPort& address) {
-  const Deadline deadline = deadline_in_ms(500);
+  const Deadline deadline = deadline_after_ms(500);
   Client client;
   const bool is_logged_in = static_cast<bool>(client.connect(address, deadline));
-  if (!client.has_answered()) return std::nullopt;
+  if (!client.has_server_replied()) return std::nullopt;
   const Result<resp::Value> members =
-      is_logged_in ? client.ask({"SESHAT.MEMBERS"}, deadline) : Result<resp::Value>(Error{});
+      is_logged_in ? client.call({"SESHAT.MEMBERS"}, deadline) : Result<resp::Value>(Error{});
   if (members) {
     for (const resp::Value& member : members->elements) {
-      if (cell(member, "self") != "yes") continue;
-      const std::string addr = cell(member, "addr");
+      if (field_as_text(member, "self") != "yes") continue;
+      const std::string addr = field_as_text(member, "addr");
       if (!addr.empty()) return "Use its port for other nodes: seshat join " + addr;
       return "That node has no port for other nodes. Start it again with --internal-addr " +
              join_address(address.host, 7379) + ", and join that address";
@@ -643,7 +652,8 @@ inline std::optional<std::string> advice_for_client_port(const HostPort& address
 
 // Rewrites the arguments of `seshat join` as the flags of a node. Returns nullopt if the node
 // should start, or an exit code after --help or a usage error.
-inline std::optional<int> prepare_join(Arguments& arguments, std::ostream& out, std::ostream& err) {
+inline std::optional<int> rewrite_join_arguments(Arguments& arguments, std::ostream& out,
+                                                 std::ostream& err) {
   const Subcommand& join = *find_subcommand("join");
   if (arguments.size() > 1 && (arguments[1] == "--help" || arguments[1] == "-h")) {
     out << help_of(join);
@@ -666,7 +676,7 @@ inline std::optional<int> prepare_join(Arguments& arguments, std::ostream& out, 
 
 // Runs `seshat generate FILE`, which prints a manual page or a shell completion script.
 inline int print_generated_file(const Arguments& arguments, std::ostream& out, std::ostream& err) {
-  const auto text = arguments.size() == 2 ? generate(arguments[1]) : std::nullopt;
+  const auto text = arguments.size() == 2 ? generate_file_contents(arguments[1]) : std::nullopt;
   if (text) {
     out << *text;
     return kDone;
@@ -689,34 +699,34 @@ inline int run_local_subcommand(const Subcommand& subcommand, Arguments argument
     out << help_of(subcommand);
     return kDone;
   }
-  if (subcommand.name == "doctor") return doctor(arguments, environment, out);
-  if (subcommand.name == "archive")
-    return show_archive(std::move(arguments), environment, out, err);
-  return recover(std::move(arguments), environment, out, err);
+  if (subcommand.name == "doctor") return run_doctor(arguments, environment, out);
+  if (subcommand.name == "archive") return run_archive(std::move(arguments), environment, out, err);
+  return run_recover(std::move(arguments), environment, out, err);
 }
 
 inline int print_unknown_subcommand(std::ostream& err, std::string_view name) {
   std::vector<std::string> names;
   names.reserve(kSubcommands.size());
   for (const Subcommand& subcommand : kSubcommands) names.emplace_back(subcommand.name);
-  err << "seshat: unknown subcommand '" << name << "'; " << config::detail::suggestion(name, names)
-      << "\n";
+  err << "seshat: unknown subcommand '" << name << "'; "
+      << config::detail::suggest_name(name, names) << "\n";
   return kBadUsage;
 }
 
 }  // namespace detail
 
-inline std::optional<int> run(Arguments& arguments, const Environment& environment,
-                              std::ostream& out, std::ostream& err) {
+inline std::optional<int> run_subcommand(Arguments& arguments, const Environment& environment,
+                                         std::ostream& out, std::ostream& err) {
   if (arguments.empty() || arguments[0].starts_with("-")) return std::nullopt;
   if (arguments[0] == kGenerateSubcommand) return detail::print_generated_file(arguments, out, err);
   const Subcommand* subcommand = find_subcommand(arguments[0]);
   if (subcommand == nullptr) return detail::print_unknown_subcommand(err, arguments[0]);
-  if (subcommand->name == "join") return detail::prepare_join(arguments, out, err);
+  if (subcommand->name == "join") return detail::rewrite_join_arguments(arguments, out, err);
   if (subcommand->command.empty()) {
     return detail::run_local_subcommand(*subcommand, std::move(arguments), environment, out, err);
   }
-  const Result<Options> options = parse(*subcommand, std::span(arguments).subspan(1), environment);
+  const Result<Options> options =
+      parse_options(*subcommand, std::span(arguments).subspan(1), environment);
   if (!options) return detail::print_usage_error(err, options.error().text, *subcommand);
   if (options->help) {
     out << help_of(*subcommand);
@@ -724,16 +734,16 @@ inline std::optional<int> run(Arguments& arguments, const Environment& environme
   }
   if (subcommand->is_live_view) return top(*options, out, err);
   if (subcommand->is_sql) return administer_sql(*options, environment, out, err);
-  if (subcommand->moves_keys) return move_keys(*options, out, err);
+  if (subcommand->moves_keys) return run_reshard_or_move(*options, out, err);
   if (subcommand->is_backup) {
     lower_thread_priority();  // so that the backup does not slow down a node on this machine
     if (options->verify) return verify_backup(*options, out, err);
-    return options->backup_interval_secs != 0 ? BackupSchedule(*options, out, err).run()
-                                              : back_up(*options, out, err);
+    return options->backup_interval_secs != 0 ? BackupScheduler(*options, out, err).run()
+                                              : run_backup(*options, out, err);
   }
-  if (subcommand->is_import) return import_keys(*options, out, err);
+  if (subcommand->is_import) return run_import(*options, out, err);
   if (subcommand->is_restore) return restore(*options, out, err);
-  return execute(*options, out, err);
+  return send_request_and_print(*options, out, err);
 }
 
 }  // namespace seshat::cli

@@ -119,7 +119,7 @@ namespace config {
 struct ValuelessFlag {
   std::string_view name;
   // The flag's description in --help.
-  std::string_view comment;
+  std::string_view description;
   CommandLine::Action action = CommandLine::Action::kRun;
   std::string_view path = {};
   std::string_view value = {};
@@ -141,7 +141,7 @@ inline constexpr std::string_view kProgramSummary =
 inline constexpr std::string_view kUsage = "[--config FILE] [--FLAG VALUE]...";
 inline constexpr std::string_view kConfigFlagHelp =
     "a TOML file; seshat.toml.example lists all settings";
-inline constexpr std::string_view kSettingFlag = "--SECTION.KEY VALUE";
+inline constexpr std::string_view kSettingFlagSyntax = "--SECTION.KEY VALUE";
 inline constexpr std::string_view kSettingFlagHelp =
     "any setting below, for example --raft.lease_ms 200";
 inline constexpr std::string_view kPrecedenceHelp =
@@ -161,18 +161,18 @@ namespace detail {
 [[nodiscard]] inline std::vector<std::string> flag_names() {
   std::vector<std::string> names = {std::string(kConfigFlag)};
   for (const ValuelessFlag& flag : kValuelessFlags) names.emplace_back(flag.name);
-  for (const Key& key : keys()) {
+  for (const SettingDefinition& key : setting_definitions()) {
     if (!key.flag.empty()) names.emplace_back(key.flag);
     names.push_back("--" + std::string(key.path));
   }
   return names;
 }
 
-[[nodiscard]] inline const Key* find_flag(std::string_view flag) {
-  const auto is_flag = [flag](const Key& key) { return key.flag == flag; };
-  const auto found = std::ranges::find_if(keys(), is_flag);
-  if (found != keys().end()) return &*found;
-  return flag.starts_with("--") ? find_key(flag.substr(2)) : nullptr;
+[[nodiscard]] inline const SettingDefinition* find_key_by_flag(std::string_view flag) {
+  const auto is_flag = [flag](const SettingDefinition& key) { return key.flag == flag; };
+  const auto found = std::ranges::find_if(setting_definitions(), is_flag);
+  if (found != setting_definitions().end()) return &*found;
+  return flag.starts_with("--") ? find_setting(flag.substr(2)) : nullptr;
 }
 
 // ---------------------------------------------------------------------------------------------
@@ -190,7 +190,8 @@ struct AddressEntry {
 };
 
 // Returns the name of one element of a list setting, in the form "name[2]".
-[[nodiscard]] inline std::string element_key(std::string_view list, std::int64_t position_or_id) {
+[[nodiscard]] inline std::string list_element_name(std::string_view list,
+                                                   std::int64_t position_or_id) {
   return std::string(list) + "[" + std::to_string(position_or_id) + "]";
 }
 
@@ -204,7 +205,8 @@ struct AddressEntry {
   };
   if (const std::size_t at = find_misplaced_character(text); at != std::string::npos) {
     const auto lines = std::ranges::count(std::string_view(text).substr(0, at), '\n');
-    return Problem{"", static_cast<std::size_t>(lines) + 1, "", "", why_misplaced(text, at)};
+    return Problem{"", static_cast<std::size_t>(lines) + 1, "", "",
+                   misplaced_character_error(text, at)};
   }
 #if TOML_EXCEPTIONS
   try {
@@ -257,8 +259,8 @@ struct AddressEntry {
 
 // Parses "1=host:port,2=host:port". An empty text is an empty list. Returns nullopt if the text has
 // another form.
-[[nodiscard]] inline std::optional<std::vector<AddressEntry>> parse_entries(
-    const Key& key, const Location& location, std::string_view text) {
+[[nodiscard]] inline std::optional<std::vector<AddressEntry>> parse_address_entries(
+    const SettingDefinition& key, const Location& location, std::string_view text) {
   std::vector<AddressEntry> entries;
   while (!text.empty()) {
     const std::size_t comma = std::min(text.find(','), text.size());
@@ -267,8 +269,9 @@ struct AddressEntry {
     const std::optional<std::int64_t> id = parse_number<std::int64_t>(entry.substr(0, equals));
     if (!id || equals == entry.size()) return std::nullopt;
     const auto position = static_cast<std::int64_t>(entries.size());
-    entries.push_back({element_key(key.path, key.type == KeyType::kDial ? *id : position), location,
-                       *id, std::string(entry.substr(equals + 1))});
+    entries.push_back(
+        {list_element_name(key.path, key.type == SettingType::kDialOverrides ? *id : position),
+         location, *id, std::string(entry.substr(equals + 1))});
     if (comma + 1 == text.size()) return std::nullopt;  // no entry after the last comma
     text.remove_prefix(std::min(comma + 1, text.size()));
   }
@@ -284,7 +287,7 @@ struct AddressEntry {
 
 // Reads the settings from the file, the environment and the flags. It continues after an error, so
 // that all problems are reported together.
-class Reader {
+class SettingsReader {
  public:
   // Reads the settings from the configuration file, the environment and the flags, in this order.
   [[nodiscard]] CommandLine read(const Arguments& arguments, const Environment& environment) {
@@ -302,18 +305,18 @@ class Reader {
     // Apply the defaults of node.profile. Errors in these values point to where the profile was
     // set.
     const Location profile = location_of("node.profile");
-    for (const std::string_view path : fill_profile(result_.config, given_keys_)) {
+    for (const std::string_view path : apply_profile(result_.config, given_keys_)) {
       result_.locations.emplace(path, profile);
     }
-    std::vector<BrokenRule> broken = fill_memory_shares(result_.config, given_keys_);
+    std::vector<RuleViolation> broken = derive_memory_settings(result_.config, given_keys_);
     if (!is_file_unreadable_) {
       report_broken_rules(std::move(broken));
-      report_broken_rules(broken_rules(result_.config, given_keys_));
+      report_broken_rules(find_rule_violations(result_.config, given_keys_));
     }
     if (result_.problems.empty()) {
       result_.config.admin.has_explicit_addr = given_keys_.contains("admin.http_addr") ||
                                                given_keys_.contains("admin.advertise_http_addr");
-      fill_derived(result_.config, host_name());
+      fill_derived_settings(result_.config, host_name());
     } else {
       result_.action = Action::kRefuse;
     }
@@ -324,7 +327,7 @@ class Reader {
   // A command-line flag that sets a value. Flags are applied after the file and the environment,
   // because flags take precedence.
   struct SettingFlag {
-    const Key* key;
+    const SettingDefinition* key;
     std::string flag;
     std::string value;
   };
@@ -348,7 +351,7 @@ class Reader {
         read_value_flag(name, argument.substr(equals + 1));
       } else if (i + 1 < arguments.size() && !is_flag(arguments[i + 1])) {
         read_value_flag(name, arguments[++i]);
-      } else if (name == kConfigFlag || find_flag(name) != nullptr) {
+      } else if (name == kConfigFlag || find_key_by_flag(name) != nullptr) {
         add_error("", {name}, "", "needs a value: " + name + " VALUE");
       } else {
         read_value_flag(name, "");
@@ -366,7 +369,7 @@ class Reader {
     const bool is_action_final =
         result_.action == Action::kShowHelp || result_.action == Action::kShowVersion;
     if (!flag->path.empty()) {
-      setting_flags_.push_back({find_key(flag->path), name, std::string(flag->value)});
+      setting_flags_.push_back({find_setting(flag->path), name, std::string(flag->value)});
     } else if (!is_action_final) {
       result_.action = flag->action;
     }
@@ -378,7 +381,7 @@ class Reader {
     if (name == kConfigFlag) {
       if (value.empty()) add_error("", {name}, "", "needs the name of a file");
       file_path_ = value;
-    } else if (const Key* key = find_flag(name)) {
+    } else if (const SettingDefinition* key = find_key_by_flag(name)) {
       setting_flags_.push_back({key, name, value});
     } else {
       const auto near = closest_match(name, flag_names());
@@ -409,20 +412,21 @@ class Reader {
       add_error("", {file_path_}, "", "larger than 1 MiB, so it cannot be a configuration file");
       return;
     }
-    read_document(text);
+    read_toml_document(text);
     // Sort the problems by line, because toml++ iterates over tables in key order.
     std::ranges::stable_sort(result_.problems, {}, &Problem::line);
   }
 
-  void read_document(const std::string& text) {
+  void read_toml_document(const std::string& text) {
     const std::variant<toml::table, Problem> parsed = parse_toml(text);
     if (const auto* problem = std::get_if<Problem>(&parsed)) {
       is_file_unreadable_ = true;
       add_error("", {file_path_, problem->line}, "",
-                "not valid TOML: " + advice_for_line(text, problem->line).value_or(problem->what));
+                "not valid TOML: " +
+                    advice_for_missing_quotes(text, problem->line).value_or(problem->what));
       return;
     }
-    const std::vector<std::string> names = sections();
+    const std::vector<std::string> names = section_names();
     for (const auto& [name, node] : std::get<toml::table>(parsed)) {
       const std::string section(name.empty() ? R"("")" : name.str());
       const Location location = location_in_file(name.source());
@@ -432,9 +436,9 @@ class Reader {
       } else if (known) {
         add_error(section, location, "", "must be a section: [" + section + "]");
       } else if (node.is_table()) {
-        add_error(section, location, "", "unknown section; " + suggestion(section, names));
+        add_error(section, location, "", "unknown section; " + suggest_name(section, names));
       } else {
-        add_error(section, location, "", "must be in a section; " + key_suggestion("", section));
+        add_error(section, location, "", "must be in a section; " + suggest_setting("", section));
       }
     }
   }
@@ -443,10 +447,10 @@ class Reader {
     for (const auto& [name, node] : table) {
       const std::string path = std::string(section) + "." + std::string(name.str());
       const Location location = location_in_file(name.source());
-      if (const Key* key = find_key(path)) {
+      if (const SettingDefinition* key = find_setting(path)) {
         read_toml_value(*key, location, node);
       } else {
-        add_error(path, location, "", "unknown key; " + key_suggestion(section, name.str()));
+        add_error(path, location, "", "unknown key; " + suggest_setting(section, name.str()));
       }
     }
   }
@@ -454,8 +458,8 @@ class Reader {
   // ---- The environment
 
   void read_environment(const Environment& environment) {
-    for (const Key& key : keys()) {
-      const auto variable = environment.find(environment_name(key));
+    for (const SettingDefinition& key : setting_definitions()) {
+      const auto variable = environment.find(environment_variable_name(key));
       if (variable == environment.end()) continue;
       const auto& [name, value] = *variable;
       if (is_kubernetes_variable(name, value)) {
@@ -479,7 +483,8 @@ class Reader {
   // because other programs may also use SESHAT_ variables.
   void warn_of_unknown_variable(const std::string& name) {
     std::vector<std::string> names;
-    for (const Key& key : keys()) names.push_back(environment_name(key));
+    for (const SettingDefinition& key : setting_definitions())
+      names.push_back(environment_variable_name(key));
     if (std::ranges::find(names, name) != names.end()) return;
     for (const std::string& known : names) {
       if (edit_distance(name.substr(0, kMaxSuggestionLength), known) > 2) continue;
@@ -490,21 +495,23 @@ class Reader {
 
   // ---- Values
 
-  void read_text_value(const Key& key, const Location& location, std::string_view text) {
+  void read_text_value(const SettingDefinition& key, const Location& location,
+                       std::string_view text) {
     std::optional<Value> value;
     switch (key.type) {
-      case KeyType::kInteger:
+      case SettingType::kInteger:
         if (const auto number = parse_number<std::int64_t>(text)) value = *number;
         break;
-      case KeyType::kBoolean:
+      case SettingType::kBoolean:
         if (text == "true" || text == "false") value = text == "true";
         break;
-      case KeyType::kMembers:
-      case KeyType::kDial:
-        if (const auto entries = parse_entries(key, location, text)) {
-          assign_entries(key, location, *entries);
+      case SettingType::kMembers:
+      case SettingType::kDialOverrides:
+        if (const auto entries = parse_address_entries(key, location, text)) {
+          assign_address_list(key, location, *entries);
         } else {
-          add_error(key.path, location, show(std::string(text)), "must be 1=host:port,2=host:port");
+          add_error(key.path, location, format_value(std::string(text)),
+                    "must be 1=host:port,2=host:port");
         }
         return;
       default:
@@ -512,30 +519,33 @@ class Reader {
         break;
     }
     if (value) {
-      assign(key, location, *value);
+      assign_setting(key, location, *value);
     } else {
-      add_error(key.path, location, show(std::string(text)), "must be " + valid_values_text(key));
+      add_error(key.path, location, format_value(std::string(text)),
+                "must be " + valid_values_text(key));
     }
   }
 
-  void read_toml_value(const Key& key, const Location& location, const toml::node& node) {
-    if (key.type == KeyType::kMembers && node.is_array()) {
+  void read_toml_value(const SettingDefinition& key, const Location& location,
+                       const toml::node& node) {
+    if (key.type == SettingType::kMembers && node.is_array()) {
       read_members(key, location, *node.as_array());
-    } else if (key.type == KeyType::kDial && node.is_table()) {
+    } else if (key.type == SettingType::kDialOverrides && node.is_table()) {
       read_dial_overrides(key, *node.as_table());
     } else if (const auto value = scalar_of(node);
                value && value->index() == key.get(Config{}).index()) {
-      assign(key, location, *value);
+      assign_setting(key, location, *value);
     } else {
-      add_error(key.path, location, value ? show(*value) : "",
+      add_error(key.path, location, value ? format_value(*value) : "",
                 "must be " + valid_values_text(key) + ", not " + type_name(node));
     }
   }
 
-  void read_members(const Key& key, const Location& location, const toml::array& array) {
+  void read_members(const SettingDefinition& key, const Location& location,
+                    const toml::array& array) {
     std::vector<AddressEntry> entries;
     for (std::size_t i = 0; i < array.size(); ++i) {
-      const std::string element = element_key(key.path, static_cast<std::int64_t>(i));
+      const std::string element = list_element_name(key.path, static_cast<std::int64_t>(i));
       const Location element_location = location_in_file(array[i].source());
       if (auto entry = read_member(element, element_location, array[i])) {
         entries.push_back(*std::move(entry));
@@ -543,7 +553,7 @@ class Reader {
         invalid_keys_.emplace(key.path);
       }
     }
-    assign_entries(key, location, entries);
+    assign_address_list(key, location, entries);
   }
 
   // Reads one {id, addr} table. `key` names it in messages, as in "cluster.initial_members[0]".
@@ -569,7 +579,7 @@ class Reader {
   }
 
   // Reads cluster.dial, which overrides the addresses at which this node connects to its peers.
-  void read_dial_overrides(const Key& key, const toml::table& table) {
+  void read_dial_overrides(const SettingDefinition& key, const toml::table& table) {
     std::vector<AddressEntry> entries;
     Location location = location_in_file(table.source());
     for (const auto& [name, node] : table) {
@@ -577,20 +587,20 @@ class Reader {
       const std::optional<std::int64_t> id = parse_number<std::int64_t>(name.str());
       const auto* addr = node.as_string();
       if (id && addr != nullptr) {
-        entries.push_back({element_key(key.path, *id), entry_location, *id, addr->get()});
+        entries.push_back({list_element_name(key.path, *id), entry_location, *id, addr->get()});
       } else {
         add_error(std::string(key.path) + "[" + std::string(name.str()) + "]", entry_location, "",
                   "must be an id and an address, such as {2 = \"host:port\"}");
       }
     }
-    assign_entries(key, location, entries);
+    assign_address_list(key, location, entries);
   }
 
   // Sets a setting to `value` and records where it was given. Reports an error instead if `value`
   // is invalid.
-  void assign(const Key& key, const Location& location, const Value& value) {
-    if (const auto reason = why_invalid(key, value)) {
-      add_error(key.path, location, show(value), *reason);
+  void assign_setting(const SettingDefinition& key, const Location& location, const Value& value) {
+    if (const auto reason = validation_error(key, value)) {
+      add_error(key.path, location, format_value(value), *reason);
       return;
     }
     key.set(result_.config, value);
@@ -599,39 +609,39 @@ class Reader {
   }
 
   // Validates a list of node ids and addresses, and assigns it to the setting `key`.
-  void assign_entries(const Key& key, const Location& location,
-                      const std::vector<AddressEntry>& entries) {
-    const bool is_dial = key.type == KeyType::kDial;
+  void assign_address_list(const SettingDefinition& key, const Location& location,
+                           const std::vector<AddressEntry>& entries) {
+    const bool is_dial = key.type == SettingType::kDialOverrides;
     Members members;
     DialOverrides dial;
     for (const auto& [element, entry_location, id, addr] : entries) {
       if (id < 1) {
         add_error(element, entry_location, std::to_string(id),
                   "must have an id from 1 to " + std::to_string(kMaxNodeId));
-      } else if (!is_valid_address(KeyType::kDialAddress, addr)) {
-        add_error(element, entry_location, show(addr),
+      } else if (!is_valid_address(SettingType::kDialAddress, addr)) {
+        add_error(element, entry_location, format_value(addr),
                   "must be host:port, but not 0.0.0.0 or [::]");
       } else if (is_dial && !dial.emplace(id, addr).second) {
-        add_error(element, entry_location, show(addr), "must appear only once per id");
+        add_error(element, entry_location, format_value(addr), "must appear only once per id");
       } else if (!is_dial) {
         members.push_back({static_cast<std::uint64_t>(id), addr});
       }
       result_.locations[element] = entry_location;
     }
-    assign(key, location, is_dial ? Value(dial) : Value(members));
+    assign_setting(key, location, is_dial ? Value(dial) : Value(members));
   }
 
   void add_error(std::string_view key, const Location& location, std::string value,
                  std::string what) {
     if (!key.empty()) invalid_keys_.emplace(without_subscript(key));
-    const Key* setting = find_key(key);
+    const SettingDefinition* setting = find_setting(key);
     if (setting != nullptr && setting->is_secret) value.clear();
     result_.problems.push_back(
         {location.source, location.line, std::string(key), std::move(value), std::move(what)});
   }
 
-  void report_broken_rules(std::vector<BrokenRule> broken) {
-    for (BrokenRule& rule : broken) {
+  void report_broken_rules(std::vector<RuleViolation> broken) {
+    for (RuleViolation& rule : broken) {
       if (invalid_keys_.contains(without_subscript(rule.key)) ||
           invalid_keys_.contains(rule.related_key))
         continue;
@@ -680,7 +690,7 @@ class Reader {
 inline std::string Problem::text() const {
   std::string out;
   const auto append = [&out](std::string_view part) {  // escapes line breaks in user input
-    log_detail::append_escaped(out, part, log_detail::Quotes::kKept);
+    log_detail::append_escaped(out, part, log_detail::QuoteEscaping::kKept);
   };
   append(source);
   if (line != 0) out += ":" + std::to_string(line);
@@ -696,7 +706,7 @@ inline std::string Problem::text() const {
 
 template <class>
 CommandLine parse_command_line(const Arguments& arguments, const Environment& environment) {
-  return config::detail::Reader().read(arguments, environment);
+  return config::detail::SettingsReader().read(arguments, environment);
 }
 
 #ifdef SESHAT_SEPARATE_UNITS  // src/units/server.cpp instantiates this template
@@ -728,41 +738,41 @@ namespace config::detail {
 
 inline constexpr std::size_t kHelpColumn = 24;
 
-inline void append_flag(std::string& out, std::string_view flag, std::string_view comment) {
+inline void append_flag_help(std::string& out, std::string_view flag, std::string_view comment) {
   const std::size_t gap = flag.size() < kHelpColumn ? kHelpColumn - flag.size() : 1;
   out.append("  ").append(flag).append(gap, ' ').append(comment) += '\n';
 }
 
 // Appends the --help entry of a setting: its name and default ("lease_ms = 250"), and on the next
 // line its description and valid values.
-inline void append_key_help(std::string& out, const Key& key) {
-  const std::string value = show(key.get(Config{}));
+inline void append_key_help(std::string& out, const SettingDefinition& key) {
+  const std::string value = format_value(key.get(Config{}));
   const bool is_set = !value.empty() && value != "\"\"";
   out.append("  ").append(key.name()).append(is_set ? " = " + value : " (not set)");
   if (!key.flag.empty()) out.append(", also ").append(key.flag);
-  out.append("\n      ").append(key.comment).append("; ").append(valid_values_text(key)) += '\n';
+  out.append("\n      ").append(key.help_text).append("; ").append(valid_values_text(key)) += '\n';
 }
 
 }  // namespace config::detail
 
 inline std::string help_text(std::string_view program, std::string_view extra_usage) {
-  using config::detail::append_flag;
+  using config::detail::append_flag_help;
   std::string out = "seshat " + std::string(kVersion);
   out.append(", ").append(config::kProgramSummary) += "\n\n";
   out.append("usage: ").append(program).append(" ").append(config::kUsage) += '\n';
   if (!extra_usage.empty())
     out.append("       ").append(program).append(" ").append(extra_usage) += '\n';
   out += '\n';
-  append_flag(out, std::string(config::kConfigFlag) + " FILE", config::kConfigFlagHelp);
-  append_flag(out, config::kSettingFlag, config::kSettingFlagHelp);
+  append_flag_help(out, std::string(config::kConfigFlag) + " FILE", config::kConfigFlagHelp);
+  append_flag_help(out, config::kSettingFlagSyntax, config::kSettingFlagHelp);
   for (const config::ValuelessFlag& flag : config::kValuelessFlags) {
-    append_flag(out, flag.name, flag.comment);
+    append_flag_help(out, flag.name, flag.description);
   }
   out.append("\n").append(config::kPrecedenceHelp);
   out += "\nSettings with their defaults and short flags:\n";
-  for (const std::string_view section : config::sections()) {
+  for (const std::string_view section : config::section_names()) {
     out += "\n[" + std::string(section) + "]\n";
-    for (const config::Key& key : config::keys()) {
+    for (const config::SettingDefinition& key : config::setting_definitions()) {
       if (key.section() == section) config::detail::append_key_help(out, key);
     }
   }

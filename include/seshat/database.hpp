@@ -255,9 +255,9 @@ inline std::string encode_set_request(std::string_view key, std::string_view val
 
 // Converts an error reply to a DatabaseError by its prefix (see docs/commands.md and
 // docs/guide.md). An error that is not listed here is about the request itself, and gets kRefused.
-inline DatabaseError error_of(std::string text) {
+inline DatabaseError to_database_error(std::string text) {
   using Reason = DatabaseError::Reason;
-  static constexpr std::pair<std::string_view, Reason> kReasons[] = {
+  static constexpr std::pair<std::string_view, Reason> kReasonsByErrorPrefix[] = {
       {"CLUSTERDOWN", Reason::kNoLeader},
       {"MOVED", Reason::kNoLeader},  // another node has just become the leader
       {"LOADING", Reason::kNoLeader},
@@ -272,7 +272,7 @@ inline DatabaseError error_of(std::string text) {
       {"ERR the leader's reply is too large to be forwarded", Reason::kUnknown},
       {"INPROGRESS", Reason::kUnknown},
   };
-  for (const auto& [beginning, reason] : kReasons) {
+  for (const auto& [beginning, reason] : kReasonsByErrorPrefix) {
     if (text.starts_with(beginning)) return {reason, std::move(text)};
   }
   return {Reason::kRefused, std::move(text)};
@@ -280,9 +280,9 @@ inline DatabaseError error_of(std::string text) {
 
 // A running Database::scan(). It reads a page of keys with SCAN and their values with MGET, until
 // the cursor is 0 again.
-class Scan : public std::enable_shared_from_this<Scan> {
+class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
  public:
-  Scan(Database::Node& node, std::string_view prefix, Database::Callback<Database::Rows> done)
+  PrefixScan(Database::Node& node, std::string_view prefix, Database::Callback<Database::Rows> done)
       : node_(node), on_done_(std::move(done)) {
     for (const char c : prefix) {
       if (std::string_view("*?[]\\").find(c) != std::string_view::npos) pattern_ += '\\';
@@ -325,7 +325,8 @@ class Scan : public std::enable_shared_from_this<Scan> {
     node_.execute(std::move(bytes), [self = shared_from_this(), then](auto replies) {
       if (!replies) return self->on_done_(replies.error());
       resp::Value& reply = replies->front();
-      if (reply.kind == resp::Kind::kError) return self->on_done_(error_of(std::move(reply.text)));
+      if (reply.kind == resp::Kind::kError)
+        return self->on_done_(to_database_error(std::move(reply.text)));
       then(reply);
     });
   }
@@ -364,7 +365,7 @@ void Database::execute(std::string&& requests, Callback<T> done, Convert convert
     if (!replies) return done(replies.error());
     for (resp::Value& reply : *replies) {
       if (reply.kind != resp::Kind::kError) continue;
-      return done(database_detail::error_of(std::move(reply.text)));
+      return done(database_detail::to_database_error(std::move(reply.text)));
     }
     done(convert(replies->back()));
   });
@@ -405,7 +406,7 @@ inline void Database::exists(std::string_view key, Callback<bool> done) const {
 }
 
 inline void Database::scan(std::string_view prefix, Callback<Rows> done) const {
-  std::make_shared<database_detail::Scan>(*node_, prefix, std::move(done))->read_page();
+  std::make_shared<database_detail::PrefixScan>(*node_, prefix, std::move(done))->read_page();
 }
 
 inline void Database::command(const std::vector<std::string_view>& words,

@@ -48,9 +48,9 @@ struct Limits {
   std::size_t max_request_size_bytes = 1 << 20;
   // The maximum total size of a transaction's writes and replies.
   std::uint64_t max_transaction_size_bytes = max_transaction_size(65'536);
-  std::uint32_t databases = kDatabases;  // number of databases that clients may select
-  std::uint64_t max_memory_bytes = 0;    // memory limit of scripts that run as reads; 0: 256 MB
-  std::uint64_t max_retry_ms = 30'000;   // how long to retry if keys are locked or moving
+  std::uint32_t databases = kStandardDatabaseCount;  // number of databases that clients may select
+  std::uint64_t max_memory_bytes = 0;   // memory limit of scripts that run as reads; 0: 256 MB
+  std::uint64_t max_retry_ms = 30'000;  // how long to retry if keys are locked or moving
   // The CPU limit of a read or read-only script, in steps: the unit in which work is counted.
   std::uint64_t max_steps_per_read = kMinReadStepLimit;
 };
@@ -112,9 +112,9 @@ inline constexpr std::size_t kMaxPlainKeys = 16;
 // =================================================================================================
 
 inline const Command* read_only_variant(const Command& command, Args args) {
-  const bool only_reads = command.keys.store_at != 0
-                              ? store_key_position(command.keys, args) == 0
-                              : command.only_reads != nullptr && command.only_reads(args);
+  const bool only_reads = command.keys.store_at != 0 ? store_key_position(command.keys, args) == 0
+                                                     : command.is_read_only_request != nullptr &&
+                                                           command.is_read_only_request(args);
   return only_reads ? index().find(std::string(command.name) + "_ro") : nullptr;
 }
 
@@ -127,21 +127,22 @@ inline TooLarge too_large(const Command& command, Args args, const Limits& limit
   });
   if (key_too_large) return TooLarge::kKey;
   const bool may_be_stored =
-      command.is_write() && !command.has(kChecksSizes) && !command.has(kScripting);
+      command.is_write() && !command.has_flag(kChecksSizes) && !command.has_flag(kScripting);
   if (!may_be_stored) return TooLarge::kNothing;
   for (std::size_t i = 1; i < args.size(); ++i) {
     const bool large = args[i].size() > limits.max_value_size_bytes;
-    if (large && !is_key(command, i, args)) return TooLarge::kValue;
+    if (large && !is_key_argument(command, i, args)) return TooLarge::kValue;
   }
   return TooLarge::kNothing;
 }
 
 inline std::string too_large_text(TooLarge what, const Limits& limits) {
   return what == TooLarge::kKey
-             ? "ERR key too large: " +
-                   config::explain_limit("limits.max_key_size_bytes", limits.max_key_size_bytes)
-             : "ERR value too large: " + config::explain_limit("limits.max_value_size_bytes",
-                                                               limits.max_value_size_bytes);
+             ? "ERR key too large: " + config::describe_exceeded_limit("limits.max_key_size_bytes",
+                                                                       limits.max_key_size_bytes)
+             : "ERR value too large: " +
+                   config::describe_exceeded_limit("limits.max_value_size_bytes",
+                                                   limits.max_value_size_bytes);
 }
 
 namespace detail {
@@ -221,20 +222,20 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
       kTypesSameInResp2.find(resp3[0]) != kTypesSameInResp2.npos) {
     return reply.raw(resp3);
   }
-  const Resp2Form form = command != nullptr ? command->resp2 : Resp2Form::kUsual;
-  const bool has_any_type = command == nullptr || command->has(kScripting);
-  if (!has_any_type && (form == Resp2Form::kUsual || form == Resp2Form::kNullArrays)) {
-    return detail::append_resp2(resp3, form == Resp2Form::kNullArrays, reply);
+  const Resp2Conversion form = command != nullptr ? command->resp2 : Resp2Conversion::kUsual;
+  const bool has_any_type = command == nullptr || command->has_flag(kScripting);
+  if (!has_any_type && (form == Resp2Conversion::kUsual || form == Resp2Conversion::kNullArrays)) {
+    return detail::append_resp2(resp3, form == Resp2Conversion::kNullArrays, reply);
   }
   resp::ReplyParser parser(resp::Limits::none());
   const resp::Status status = parser.parse(resp3);
   raft::require(status == resp::Status::kComplete, "the reply of an applied entry is incomplete");
   resp::Value value = parser.take();
-  if (form == Resp2Form::kFlatPairs) detail::flatten_pairs(value);
-  if (form == Resp2Form::kPairsByKey) detail::maps_to_pairs(value);
+  if (form == Resp2Conversion::kFlatPairs) detail::flatten_pairs(value);
+  if (form == Resp2Conversion::kPairsByKey) detail::maps_to_pairs(value);
   const bool ends_with_null =
       !value.elements.empty() && value.elements.back().kind == resp::Kind::kNull;
-  if (form == Resp2Form::kEndsWithNullArray && ends_with_null) {
+  if (form == Resp2Conversion::kEndsWithNullArray && ends_with_null) {
     value.elements.back().kind = resp::Kind::kNullArray;
   }
   resp::write(reply, value);
@@ -248,28 +249,28 @@ inline std::string limit_error_text(std::int64_t limit, const Command* command,
   const auto error_with_reason = [&](const std::string& why) {
     if (command == nullptr || command->kind == CommandKind::kExec)
       return "ERR transaction too large: " + why + undone;
-    if (command->has(kScripting)) return std::string(kScriptStopped) + why;
+    if (command->has_flag(kScripting)) return std::string(kScriptStoppedPrefix) + why;
     return "ERR command too large: " + why + undone;
   };
   switch (limit) {
     case Outcome::kOutOfSteps:
-      return error_with_reason(std::string(kNeedsMoreSteps));
+      return error_with_reason(std::string(kStepLimitReason));
     case Outcome::kOutOfDisk:
-      return std::string(kDiskFull);
+      return std::string(kDiskFullError);
     case Outcome::kKeyTooLarge:
       return too_large_text(TooLarge::kKey, limits) + undone;
     case Outcome::kValueTooLarge:
       return too_large_text(TooLarge::kValue, limits) + undone;
     case Outcome::kChannelTooLarge:
-      return std::string(kChannelTooLarge) + undone;
+      return std::string(kChannelTooLargeError) + undone;
     case Outcome::kPatternTooSlowError:
       return std::string(kPatternTooSlowError) + undone;
     case Outcome::kReplyTooLarge:
-      return error_with_reason(std::string(kScriptRepliesTooLarge));
+      return error_with_reason(std::string(kReplySizeLimitReason));
     default:
       break;
   }
-  return error_with_reason(std::string(kNeedsMoreMemory));
+  return error_with_reason(std::string(kMemoryLimitReason));
 }
 
 inline void reply_outcome(const Outcome& outcome, const Command* command, resp::Writer& reply,
@@ -282,7 +283,7 @@ inline void reply_outcome(const Outcome& outcome, const Command* command, resp::
     case Outcome::Kind::kNone:
       return reply.null_array();
     case Outcome::Kind::kTooLarge:
-      return reply.error(limit_error_text(outcome.get<Outcome::Limit>(), command, limits));
+      return reply.error(limit_error_text(outcome.detail_as<Outcome::Limit>(), command, limits));
     case Outcome::Kind::kRetry:
       return reply.error(kTryAgain);
     case Outcome::Kind::kOk:
@@ -310,7 +311,7 @@ namespace detail {
 // number of arguments, or has a key or value that exceeds `limits`.
 inline const Command* find_valid_command(Args args, const Limits& limits) {
   const Command* command = find(args);
-  const bool fits = command != nullptr && arity_fits(*command, args.size()) &&
+  const bool fits = command != nullptr && has_valid_arity(*command, args.size()) &&
                     too_large(*command, args, limits) == TooLarge::kNothing;
   return fits ? command : nullptr;
 }
@@ -320,7 +321,7 @@ inline bool is_within_transaction_limits(const Operation& operation,
                                          const TransactionRecord& record, const Limits& limits) {
   std::uint64_t size_bytes = 0;
   for (const auto& [database, args] : record.commands) {
-    size_bytes += TransactionQueue::size_of(args);
+    size_bytes += TransactionQueue::command_size_bytes(args);
     // Do not count MULTI's overhead per argument for a single command: it may come from a
     // multi-shard request that the client sent without MULTI.
     if (record.commands.size() == 1) size_bytes -= args.size() * sizeof(std::string);
@@ -332,14 +333,14 @@ inline bool is_within_transaction_limits(const Operation& operation,
 
 // Returns whether an operation of `type` may contain `command`. Only some types allow scripts.
 inline bool is_allowed_in_operation(OperationType type, const Command& command) {
-  return command.accesses_keys() && (!command.has(kScripting) || has_scripts(type));
+  return command.accesses_keys() && (!command.has_flag(kScripting) || has_scripts(type));
 }
 
 // Returns whether `operation` holds a well-formed transaction whose commands are allowed and within
 // `limits`.
 inline bool is_proposable_transaction(const Operation& operation, const Limits& limits) {
   const auto transaction =
-      read_transaction(Args(operation.arguments).subspan(is_commit_step(operation.type) ? 1 : 0));
+      decode_transaction(Args(operation.arguments).subspan(is_commit_step(operation.type) ? 1 : 0));
   if (!transaction || transaction->watched.size() > TransactionQueue::kMaxWatchedKeys) return false;
   const auto watchable = [&](const auto& watched) {
     return watched.first.size() <= limits.max_key_size_bytes &&
@@ -347,8 +348,9 @@ inline bool is_proposable_transaction(const Operation& operation, const Limits& 
   };
   const auto runnable = [&](const TransactionRecord::Command& queued) {
     const Command* command = find_valid_command(queued.args, limits);
-    return command != nullptr && queued.database < limits.databases && !command->has(kNoMulti) &&
-           !command->has(kNotQueuedInMulti) && is_allowed_in_operation(operation.type, *command);
+    return command != nullptr && queued.database < limits.databases &&
+           !command->has_flag(kNoMulti) && !command->has_flag(kNotQueuedInMulti) &&
+           is_allowed_in_operation(operation.type, *command);
   };
   return std::ranges::all_of(transaction->watched, watchable) &&
          std::ranges::all_of(transaction->commands, runnable) &&
@@ -357,12 +359,12 @@ inline bool is_proposable_transaction(const Operation& operation, const Limits& 
 
 // Returns whether an operation that moves keys between shards is well formed.
 inline bool is_proposable_move(const Operation& operation) {
-  const std::optional<MoveStep> step = move_step_of(operation);
+  const std::optional<MoveStep> step = decode_move_step(operation);
   if (!step) return false;
   MovedRow row;
   for (collections::ByteReader in(step->rows); !in.at_end();) {
-    if (!row.read(in) ||
-        (row.value && parse_value_key(row.key) && !codec::decode_stored_value(*row.value)))
+    if (!row.decode_from(in) ||
+        (row.value && parse_value_row_key(row.key) && !codec::decode_stored_value(*row.value)))
       return false;
   }
   return true;
@@ -371,9 +373,10 @@ inline bool is_proposable_move(const Operation& operation) {
 // Returns whether `operation` holds valid commands from the outbox, the table in which SQL
 // transactions leave Redis commands to run after their commit.
 inline bool is_proposable_outbox(const Operation& operation, const Limits& limits) {
-  const std::optional<outbox::Record> record = outbox::read_record(operation.arguments);
-  return record && std::ranges::all_of(record->rows, [&](const outbox::Record::Row& row) {
-           if (outbox::is_publish(row.args)) return row.args[1].size() <= kMaxChannelBytes;
+  const std::optional<outbox::CommandBatch> record =
+      outbox::decode_command_batch(operation.arguments);
+  return record && std::ranges::all_of(record->rows, [&](const outbox::CommandBatch::Row& row) {
+           if (outbox::is_publish_command(row.args)) return row.args[1].size() <= kMaxChannelBytes;
            const Command* command = find_valid_command(row.args, limits);
            return command != nullptr && command->is_write() && row.database < limits.databases &&
                   is_allowed_in_operation(operation.type, *command);
@@ -408,17 +411,17 @@ inline bool is_proposable(const Operation& operation, const Limits& limits) {
       return detail::is_proposable_outbox(operation, limits);
     case OperationType::kCommitStep:
     case OperationType::kCommitScripts: {
-      const std::optional<CommitStep> step = commit_step_of(operation);
+      const std::optional<CommitStep> step = decode_commit_step(operation);
       return step && (step->has_commands() ? detail::is_proposable_transaction(operation, limits)
                                            : arguments.size() == 1);
     }
     case OperationType::kMoveStep:
       return detail::is_proposable_move(operation);
-    case OperationType::kTime:
-    case OperationType::kKeepRemovals:
+    case OperationType::kAdvanceClock:
+    case OperationType::kTrackRemovals:
       return arguments.empty();
     case OperationType::kUsers:
-      return are_valid_user_arguments(arguments);
+      return is_valid_user_change(arguments);
     default:
       return false;
   }
@@ -475,14 +478,14 @@ inline void undo_if_limit_error(const CommandToApply& to_apply, std::string_view
   if (!reply.starts_with('-') || to_apply.budget == nullptr ||
       to_apply.keys.cluster_version() < ClusterVersion::k1_1)
     return;
-  static constexpr std::pair<std::string_view, Outcome::Limit> kErrors[] = {
+  static constexpr std::pair<std::string_view, Outcome::Limit> kLimitsByErrorPrefix[] = {
       {"ERR key too large", Outcome::kKeyTooLarge},
       {"ERR value too large", Outcome::kValueTooLarge},
-      {kChannelTooLarge, Outcome::kChannelTooLarge},
+      {kChannelTooLargeError, Outcome::kChannelTooLarge},
       {kPatternTooSlowError, Outcome::kPatternTooSlowError},
       {"ERR reply too large", Outcome::kReplyTooLarge}};
-  for (const auto& [text, limit] : kErrors) {
-    if (reply.substr(1).starts_with(text)) to_apply.keys.exceed_budget(limit);
+  for (const auto& [text, limit] : kLimitsByErrorPrefix) {
+    if (reply.substr(1).starts_with(text)) to_apply.keys.mark_limit_exceeded(limit);
   }
 }
 
@@ -490,7 +493,7 @@ inline void undo_if_limit_error(const CommandToApply& to_apply, std::string_view
 inline std::vector<std::string_view> keys_of(Args args) {
   std::vector<std::string_view> keys;
   const Command* command = args.empty() ? nullptr : find(args);
-  if (command == nullptr || !arity_fits(*command, args.size())) return keys;
+  if (command == nullptr || !has_valid_arity(*command, args.size())) return keys;
   for_each_key(*command, args, [&](std::string_view key) { keys.push_back(key); });
   return keys;
 }
@@ -501,7 +504,7 @@ inline std::vector<std::string_view> keys_of(Args args) {
 inline bool apply_command(const CommandToApply& to_apply) {
   const Args args = to_apply.args;
   const Command* command = find(args);
-  if (command == nullptr || !arity_fits(*command, args.size())) return false;
+  if (command == nullptr || !has_valid_arity(*command, args.size())) return false;
   Keyspace& keys = to_apply.keys;
   constexpr std::uint64_t kWorkPerCommand = 500;
   constexpr std::uint64_t kWorkPerArgument = 250;
@@ -509,45 +512,51 @@ inline bool apply_command(const CommandToApply& to_apply) {
   resp::Writer reply(to_apply.reply, to_apply.protocol);
   const std::size_t begin = to_apply.reply.size();
   const bool may_reach_import =
-      keys.imported_database() && !key_scope::shard_scope_error(*command, args, true).empty();
-  if ((keys.is_read_only() || may_reach_import) && command->has(kWrite) &&
-      !command->has(kScripting)) {
-    reply.raw(kImportingReply);
+      keys.imported_database() && !key_scope::cross_shard_error(*command, args, true).empty();
+  if ((keys.is_locked_by_import() || may_reach_import) && command->has_flag(kWrite) &&
+      !command->has_flag(kScripting)) {
+    reply.raw(kImportInProgressReply);
     return true;
   }
   if (command->write != nullptr) {
-    keys.begin_command(args);
-    WriteCall call{&keys, command->name,   args,       to_apply.max_value_size_bytes,
-                   reply, keys.database(), kDatabases, &to_apply};
+    keys.begin_command_events(args);
+    WriteCall call{&keys,
+                   command->name,
+                   args,
+                   to_apply.max_value_size_bytes,
+                   reply,
+                   keys.selected_database(),
+                   kStandardDatabaseCount,
+                   &to_apply};
     call.has_waited = to_apply.has_waited;
     command->write(call);
-    if (!command->has(kScripting))
+    if (!command->has_flag(kScripting))
       undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(begin));
     return true;
   }
   if (command->read == nullptr) return false;
   const std::uint32_t number = keys.database_number();
-  record_key_uses(keys.uses(), *command, args, number);
+  record_key_accesses(keys.key_access_times(), *command, args, number);
   if (!to_apply.is_awaited) return true;
-  if (command->kind == CommandKind::kScan && keys.rows().budget().is_urgent) {
-    keys.rows().mark_exceeded();
+  if (command->kind == CommandKind::kScan && keys.rows().budget().must_finish_quickly) {
+    keys.rows().mark_over_budget();
     return true;
   }
   ReadScratch scratch;
   const ReadTimes times{keys.now_ms(), keys.now_ms()};
-  ReadCall call{keys.batch(), args, 0, scratch, times};
-  call.first_key = kNoKey;
-  call.database = keys.database();
-  call.number = number;
+  ReadCall call{keys.read_only_rows(), args, 0, scratch, times};
+  call.first_key = kNoKeyPosition;
+  call.database = keys.selected_database();
+  call.database_number = number;
   if (command->keys.first == 0) call.key_count = keys.key_count();  // for DBSIZE
   call.is_nested = true;
   call.random_seed = keys.next_random();
   call.cluster_version = keys.cluster_version();
   if (to_apply.budget != nullptr) call.budget = *to_apply.budget;
-  call.budget.is_urgent = keys.rows().budget().is_urgent;
-  if (command->read(call, reply) != Lookup::kFound) keys.fail();
+  call.budget.must_finish_quickly = keys.rows().budget().must_finish_quickly;
+  if (command->read(call, reply) != Lookup::kFound) keys.mark_read_failed();
   undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(begin));
-  if (scratch.is_exceeded) keys.exceed_budget();
+  if (scratch.is_budget_exceeded) keys.mark_limit_exceeded();
   keys.count_copied_bytes(scratch.read_bytes);
   return true;
 }

@@ -5,7 +5,7 @@
 //                                                        ^                              │
 //                                                        └──── Inbox (node/inbox.hpp) <─┘
 //
-// The owner's loop calls tick() every tick_interval_ms(), drain() when woken, and end_iteration()
+// The owner's loop calls tick() every tick_interval_ms(), process_events() when woken, and end_loop_iteration()
 // at the end of each iteration. All results of an iteration are then written to disk together and
 // sent to each peer in one message. New proposals may wait for more of them, until
 // batch_deadline().
@@ -30,7 +30,7 @@ inline constexpr std::uint64_t kMaxTickIntervalMs = 1000;
 class Node final : public LocalNode, private LeadershipObserver {
  public:
   // Starts a node: restores its state from disk and opens the peer port. The node calls one of
-  // `callbacks` whenever drain() has work. After an error, no thread is left running. This function
+  // `callbacks` whenever process_events() has work. After an error, no thread is left running. This function
   // is a template so that src/units/node.cpp can compile it once for all callers.
   template <class = void>
   [[nodiscard]] static Result<std::unique_ptr<LocalNode>> start(const Config& config,
@@ -44,16 +44,16 @@ class Node final : public LocalNode, private LeadershipObserver {
   [[nodiscard]] ReplicatedStore& store() override { return store_; }
   [[nodiscard]] const NodeView& view() const override { return view_; }
   // Returns the node's components, so that the simulator can check them.
-  [[nodiscard]] const node_info::Sources& parts() const { return view_.sources(); }
+  [[nodiscard]] const node_info::NodeComponents& components() const { return view_.components(); }
 
   // ---- the event loop
   void tick() override;
-  void end_iteration() override;
+  void end_loop_iteration() override;
   [[nodiscard]] std::uint64_t tick_interval_ms() const override {
     if (cluster_.is_joining() || lifecycle_.is_stopping ||
-        snapshot_exchange_->is_log_compaction_due() || forwarding_.has_queued_reads() ||
-        forwarding_.has_delayed_requests() || !store_.is_idle() || !moves_.is_idle())
-      return kTickIntervalMs;
+        snapshot_exchange_->is_log_compaction_due() || forwarding_.has_queued_remote_reads() ||
+        forwarding_.has_delayed_requests() || !store_.is_idle() || !move_runner_.is_idle())
+      return kMinTickIntervalMs;
     std::uint64_t interval_ms = kMaxTickIntervalMs;
     for (const auto& [id, replica] : groups_.replicas()) {
       const bool needs_no_tick =
@@ -63,13 +63,13 @@ class Node final : public LocalNode, private LeadershipObserver {
     return interval_ms;
   }
   // Runs the callbacks that are queued for the event loop.
-  void drain() override {
-    mailbox_.take(events_);
-    for (const std::function<void()>& handle : events_) handle();
+  void process_events() override {
+    mailbox_.take_all(drained_events_);
+    for (const std::function<void()>& handle : drained_events_) handle();
   }
-  void set_short_of_cpu(bool is_short) override { groups_.set_short_of_cpu(is_short); }
+  void set_cpu_saturated(bool is_short) override { groups_.set_cpu_saturated(is_short); }
   // Returns when the Raft proposals that wait for a larger batch must be sent.
-  [[nodiscard]] std::optional<Batching::Clock::time_point> batch_deadline() const override {
+  [[nodiscard]] std::optional<BatchingPolicy::Clock::time_point> batch_deadline() const override {
     return groups_.batch_deadline();
   }
   [[nodiscard]] bool check_pending_elections() override { return store_.check_pending_elections(); }
@@ -77,32 +77,35 @@ class Node final : public LocalNode, private LeadershipObserver {
 
   // ---- the server and operators
   void set_remote_reader(RemoteReader* reader) override { store_.set_remote_reader(reader); }
-  void begin_save() override { background_save_->begin(); }
+  void start_background_save() override { background_save_->begin(); }
   [[nodiscard]] const SaveStatus& save_status() const override {
     return background_save_->status();
   }
-  [[nodiscard]] sql::Group* sql_group() override { return sql_.get(); }
+  [[nodiscard]] sql::Group* sql_group() override { return sql_group_.get(); }
   // Returns the component that exchanges Pub/Sub messages with other nodes.
-  [[nodiscard]] Publishing& publishing() override { return publishing_; }
+  [[nodiscard]] PubSubRelay& publishing() override { return pubsub_relay_; }
   void set_key_event_classes(KeyEventClasses classes) override {
     key_event_classes_ = classes;
     for (const auto& shard : groups_.shards()) shard->set_key_event_classes(classes);
   }
-  void set_security(PeerSecurity security) override {
+  void set_peer_security(PeerSecurity security) override {
     if (network_) network_->set_security(std::move(security));
   }
   // Sets the rate limit for moving keys between shards. `latencies` returns the clients' latencies.
-  void pace_moves(std::uint64_t mb_per_sec, std::function<Histogram()> latencies) override {
-    moves_.pace(mb_per_sec, std::move(latencies));
+  void set_move_rate_limit(std::uint64_t mb_per_sec,
+                           std::function<Histogram()> latencies) override {
+    move_runner_.set_rate_limit(mb_per_sec, std::move(latencies));
   }
   void set_write_limits(const Config::Limits& limits) override {
-    limits_.set(limits);
-    forwarding_.set_timeout_ms(limits_.forwarding_timeout_ms());
+    write_limits_.set(limits);
+    forwarding_.set_reply_timeout_ms(write_limits_.forwarding_timeout_ms());
     is_status_dirty_ = true;
   }
-  void set_dial(const config::DialOverrides& dial) override { cluster_.set_dial(dial); }
+  void set_dial_overrides(const config::DialOverrides& dial) override {
+    cluster_.set_dial_overrides(dial);
+  }
   // Returns the object that records Raft events for request traces.
-  [[nodiscard]] RaftRecorder& recorder() override { return recorder_; }
+  [[nodiscard]] RaftRecorder& raft_recorder() override { return raft_recorder_; }
 
   // ---- stopping
   void begin_shutdown() override {
@@ -110,24 +113,24 @@ class Node final : public LocalNode, private LeadershipObserver {
     // back to it.
     lifecycle_.is_stopping = is_status_dirty_ = true;
     groups_.begin_stop();
-    store_.backups().begin_stop();
+    store_.backups().refuse_new_backups();
   }
   // Returns whether the shutdown can finish: no request is pending, and this node has no leadership
   // left to transfer.
-  [[nodiscard]] bool may_stop() const override {
-    if (forwarding_.pending_requests() != 0) return false;
+  [[nodiscard]] bool is_ready_to_stop() const override {
+    if (forwarding_.pending_request_count() != 0) return false;
     return std::all_of(groups_.replicas().begin(), groups_.replicas().end(),
                        [&](const auto& entry) {
                          const Replica& replica = *entry.second;
                          const bool must_transfer_leadership =
                              replica.raft().is_leader() && has_other_voters(replica);
-                         return replica.pending_requests() == 0 && !must_transfer_leadership;
+                         return replica.pending_request_count() == 0 && !must_transfer_leadership;
                        });
   }
   // Fails all requests that wait for the disk or for other nodes.
-  void refuse_waiting() override {
-    for (const auto& [id, replica] : groups_.replicas()) replica->refuse_waiting();
-    forwarding_.abandon(Refusal::kNotLeader);
+  void fail_pending_requests() override {
+    for (const auto& [id, replica] : groups_.replicas()) replica->refuse_waiting_requests();
+    forwarding_.fail_all_requests(Refusal::kNotLeader);
   }
   [[nodiscard]] const std::optional<std::string>& failure() const override {
     return lifecycle_.failure;
@@ -136,7 +139,7 @@ class Node final : public LocalNode, private LeadershipObserver {
 
  private:
   // The limit on frames from peers that are queued for the event loop. Further frames are dropped.
-  static constexpr std::size_t kMaxWaitingFrames = 4096;
+  static constexpr std::size_t kMaxQueuedPeerFrames = 4096;
   // How long this node declines to take back leadership after its disk has stalled.
   static constexpr std::uint64_t kLeadershipCooldownMs = 300'000;
   // A transport that drops all messages, for a node without a peer port.
@@ -146,9 +149,9 @@ class Node final : public LocalNode, private LeadershipObserver {
   };
   // Transfers leadership in each group that this node leads and that has no pending requests. A
   // group with pending requests completes them first, so that clients get their replies.
-  void transfer_leadership() {
+  void transfer_idle_leaderships() {
     for (const auto& [id, replica] : groups_.replicas()) {
-      if (replica->raft().is_leader() && replica->pending_requests() == 0)
+      if (replica->raft().is_leader() && replica->pending_request_count() == 0)
         replica->transfer_leadership();
     }
   }
@@ -160,10 +163,10 @@ class Node final : public LocalNode, private LeadershipObserver {
   Node(const Config& config, NodeEnvironment environment, const Logger& logger, Callbacks callbacks)
       : config_(config),
         environment_(std::move(environment)),
-        logger_(logger.of(LogComponent::kNode).with({{"node", config.node.id}})),
+        logger_(logger.for_component(LogComponent::kNode).with_fields({{"node", config.node.id}})),
         callbacks_(std::move(callbacks)) {}
 
-  [[nodiscard]] Result<void> begin();
+  [[nodiscard]] Result<void> initialize();
   [[nodiscard]] std::unique_ptr<SqlGroup> make_sql_group();
   [[nodiscard]] Group& make_group(const GroupInfo& info);
   [[nodiscard]] Result<void> start_groups(const std::vector<GroupInfo>& groups);
@@ -173,12 +176,12 @@ class Node final : public LocalNode, private LeadershipObserver {
   // Notifies this node's components of the shards whose replica or remote leader has changed.
   void refresh_placement();
   // Records the fatal error `what`, logs it under `headline`, and fails all pending requests.
-  void fail(std::string what, std::string_view headline);
+  void fail_fatally(std::string what, std::string_view headline);
   void log_status_changes();
   // Sends this node's status to its peers. Stops the node if its data differs from the other
   // replicas.
   void send_status();
-  void leadership_changed(GroupId group) override;
+  void on_leadership_changed(GroupId group) override;
 
   // The order of the data members matters: each one may be initialized from the members above it.
   const Config& config_;
@@ -187,8 +190,8 @@ class Node final : public LocalNode, private LeadershipObserver {
   const Logger logger_;
   const Callbacks callbacks_;
   NodeLifecycle lifecycle_;
-  RaftRecorder recorder_{[this] { return clock_.steady_now(); }, NodeId{config_.node.id}};
-  Mailbox<std::function<void()>> mailbox_{callbacks_.wake, kMaxWaitingFrames};
+  RaftRecorder raft_recorder_{[this] { return clock_.steady_now(); }, NodeId{config_.node.id}};
+  Mailbox<std::function<void()>> mailbox_{callbacks_.wake, kMaxQueuedPeerFrames};
   const std::function<void(std::function<void()>)> post_to_loop_{
       [this](std::function<void()> work) { mailbox_.push(std::move(work)); }};
   std::unique_ptr<Storage> storage_ = std::move(environment_.storage);
@@ -197,58 +200,62 @@ class Node final : public LocalNode, private LeadershipObserver {
   // The Raft groups
   ClusterMember cluster_{
       {config_, environment_.http_addr, *storage_, clock_, environment_.random, post_to_loop_,
-       std::bind_front(&Node::fail, this), std::bind_front(&Node::start_groups, this)},
+       std::bind_front(&Node::fail_fatally, this), std::bind_front(&Node::start_groups, this)},
       logger_};
-  const std::uint64_t seed_ = environment_.random();
+  const std::uint64_t random_seed_ = environment_.random();
   Groups groups_{*storage_, clock_};
-  const std::unique_ptr<SqlGroup> sql_ = make_sql_group();  // null if SQL is disabled
+  const std::unique_ptr<SqlGroup> sql_group_ = make_sql_group();  // null if SQL is disabled
   std::unique_ptr<SnapshotExchange> snapshot_exchange_ = std::make_unique<SnapshotExchange>(
       SnapshotExchange::Options{
           config_.raft.snapshot_interval_entries, config_.raft.snapshot_interval_bytes,
           config_.raft.max_log_size_bytes, config_.raft.snapshot_max_mb_per_sec << 20},
-      SnapshotExchange::Environment{*storage_, nullptr, cluster_.membership(), clock_,
-                                    post_to_loop_,
-                                    [this](NodeId member) { return cluster_.dial_addr(member); }},
+      SnapshotExchange::Dependencies{*storage_, nullptr, cluster_.membership(), clock_,
+                                     post_to_loop_,
+                                     [this](NodeId member) { return cluster_.dial_addr(member); }},
       logger_);
 
   // Services for clients and operators
-  WriteLimits limits_{config_, cluster_};
+  WriteLimits write_limits_{config_, cluster_};
   // Exchanges Pub/Sub messages with the other nodes.
-  Publishing publishing_{cluster_.id(), clock_, cluster_};
-  ShardReports shard_reports_{groups_, cluster_, publishing_, clock_,
-                              config_.client.on_follower == Config::OnFollower::kRedirect};
-  ClientStore store_{{config_, clock_, lifecycle_, limits_, groups_, publishing_, *storage_,
+  PubSubRelay pubsub_relay_{cluster_.id(), clock_, cluster_};
+  ShardChangeNotifier shard_reports_{
+      groups_, cluster_, pubsub_relay_, clock_,
+      config_.client.on_follower == Config::FollowerRequestPolicy::kRedirect};
+  ClientStore store_{{config_, clock_, lifecycle_, write_limits_, groups_, pubsub_relay_, *storage_,
                       cluster_, *snapshot_exchange_, shard_reports_, post_to_loop_},
-                     recorder_,
-                     seed_,
+                     raft_recorder_,
+                     random_seed_,
                      environment_.random() >> 1};
   Forwarding& forwarding_ = store_.forwarding();
   std::unique_ptr<BackgroundSave> background_save_ = std::make_unique<BackgroundSave>(
       store_.backups(),
       BackgroundSave::Environment{config_.node.data_dir + "/dump.rdb",
                                   config_.limits.min_free_disk_mb, post_to_loop_, clock_, logger_});
-  Moves moves_{
+  MoveRunner move_runner_{
       {clock_, *storage_, groups_, cluster_, logger_, config_.limits.min_free_disk_mb << 20,
-       std::min(environment_.move_piece_bytes, limits_.max_operation_size_bytes() / 2),
+       std::min(environment_.move_chunk_bytes, write_limits_.max_operation_size_bytes() / 2),
        config_.cluster.move_mb_per_sec},
       store_,
-      seed_};
+      random_seed_};
 
   // Events and reports
-  RoundTrips round_trips_;
+  RoundTripTimes round_trip_times_;
   // Detects whether this node's data differs from that of other replicas.
-  StateCheck state_check_{logger_};
+  DivergenceDetector divergence_detector_{logger_};
   // Passes events from other threads to the event loop.
   Inbox inbox_{{mailbox_, callbacks_, clock_, lifecycle_, groups_, cluster_, *snapshot_exchange_,
-                forwarding_, publishing_, shard_reports_, round_trips_, sql_.get(), logger_,
-                [this] { refresh_placement(); }, std::bind_front(&Node::fail, this)}};
-  node_info::View view_{{config_, clock_, *storage_, cluster_, groups_, *snapshot_exchange_,
-                         forwarding_, *background_save_, round_trips_, state_check_}};
+                forwarding_, pubsub_relay_, shard_reports_, round_trip_times_, sql_group_.get(),
+                logger_, [this] { refresh_placement(); },
+                std::bind_front(&Node::fail_fatally, this)}};
+  node_info::LiveNodeView view_{{config_, clock_, *storage_, cluster_, groups_, *snapshot_exchange_,
+                                 forwarding_, *background_save_, round_trip_times_,
+                                 divergence_detector_}};
 
   NullTransport null_transport_;
   KeyEventClasses key_event_classes_ = 0;
-  std::vector<std::function<void()>> events_;  // buffer into which drain() takes mailbox events
-  std::map<GroupId, NodeId> leaders_;          // last known leader of each group; 0: none
+  std::vector<std::function<void()>>
+      drained_events_;  // buffer into which process_events() takes mailbox events
+  std::map<GroupId, NodeId> last_known_leaders_;  // last known leader of each group; 0: none
   std::uint64_t next_status_report_ms_ = 0;
   // The time until which this node reports a stalled disk, so that it is not chosen to lead again.
   std::uint64_t leadership_cooldown_end_ms_ = 0;
@@ -257,7 +264,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   bool has_logged_partition_ = false;
   // The last cluster version that was logged. It starts as the newest version, so that a new node
   // does not log an upgrade.
-  ClusterVersion logged_version_ = ClusterVersion::kNewest;
+  ClusterVersion logged_cluster_version_ = ClusterVersion::kNewest;
   // Whether this node's status has changed, and should be sent to its peers now.
   bool is_status_dirty_ = false;
 };
@@ -267,7 +274,7 @@ Result<std::unique_ptr<LocalNode>> Node::start(const Config& config, NodeEnviron
                                                const Logger& logger, Callbacks callbacks) {
   std::unique_ptr<Node> node(
       new Node(config, std::move(environment), logger, std::move(callbacks)));
-  if (Result<void> done = node->begin(); !done) return done.error();
+  if (Result<void> done = node->initialize(); !done) return done.error();
   return std::unique_ptr<LocalNode>(std::move(node));
 }
 
@@ -280,22 +287,24 @@ extern template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, 
 
 // Opens the peer port and starts all Raft groups. The system group starts first, because it stores
 // the shard map, which lists the other groups.
-inline Result<void> Node::begin() {
+inline Result<void> Node::initialize() {
   Result<raft::Restored> system = cluster_.restore();
   if (!system) return system.error();
-  if (cluster_.membership().record()) logged_version_ = cluster_.membership().cluster_version();
-  if (logged_version_ < ClusterVersion::kNewest && !config_.cluster.auto_upgrade) {
+  if (cluster_.membership().record())
+    logged_cluster_version_ = cluster_.membership().cluster_version();
+  if (logged_cluster_version_ < ClusterVersion::kNewest && !config_.cluster.auto_upgrade) {
     logger_.info("holds the cluster's version back, because cluster.auto_upgrade is false",
-                 {{"version", version_text(logged_version_)}});
+                 {{"version", version_text(logged_cluster_version_)}});
   }
   if (Result<void> done = cluster_.resolve_origin(); !done) return done;
-  if (const NodeEnvironment::Connect connect = std::exchange(environment_.connect, {})) {
-    auto network =
-        connect({cluster_.id(), cluster_.dialed(), limits_.max_operation_size_bytes()}, inbox_);
+  if (const NodeEnvironment::OpenNetwork connect = std::exchange(environment_.open_network, {})) {
+    auto network = connect(
+        {cluster_.id(), cluster_.peer_dial_addrs(), write_limits_.max_operation_size_bytes()},
+        inbox_);
     if (!network) return network.error();
     network_ = *std::move(network);
-    cluster_.connect(network_.get());
-    snapshot_exchange_->connect(*network_);
+    cluster_.set_network(network_.get());
+    snapshot_exchange_->set_transport(*network_);
   }
   start_group({.id = kSystemGroup, .kind = GroupKind::kSystem}, cluster_, *std::move(system));
   if (Result<void> done = cluster_.open_groups(); !done) return done;
@@ -311,7 +320,7 @@ inline std::unique_ptr<SqlGroup> Node::make_sql_group() {
   return std::make_unique<SqlGroup>(SqlGroup::Environment{
       cluster_.id(), clock_, post_to_loop_,
       [this](GroupId group, auto work) {
-        storage_->read_from_disk(group, DiskRead::kManyLookups, std::move(work));
+        storage_->read_from_disk(group, DiskReadKind::kManyLookups, std::move(work));
       },
       [this](NodeId to, EncodedMessage message) {
         if (network_) network_->send_now(to, std::move(message));
@@ -323,7 +332,7 @@ inline std::unique_ptr<SqlGroup> Node::make_sql_group() {
 }
 
 inline Group& Node::make_group(const GroupInfo& info) {
-  if (info.kind == GroupKind::kSql) return *sql_;
+  if (info.kind == GroupKind::kSql) return *sql_group_;
   raft::require(info.kind == GroupKind::kData, "the map has a group of an unknown kind");
   Shard& shard = groups_.make_shard(info.id, {*storage_, clock_, cluster_.membership(),
                                               post_to_loop_, [this](GroupId group, auto events) {
@@ -341,7 +350,7 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
   for (const GroupInfo& info : groups) {
     if (groups_.find(info.id) != nullptr) continue;
     Group& group = make_group(info);
-    Result<raft::Restored> restored = storage_->restore(info.id, group.machine());
+    Result<raft::Restored> restored = storage_->restore(info.id, group.state_machine());
     if (!restored) return restored.error();
     start_group(info, group, *std::move(restored));
   }
@@ -349,12 +358,12 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
   // any log entries.
   const std::set<GroupId> owners = key_owning_groups(store_.routing().map());
   for (Shard* shard : groups_.shards()) {
-    shard->replica().share_memory(environment_.raft, owners.contains(shard->id())
-                                                         ? owners.size()
-                                                         : store_.routing().map().shards.size());
+    shard->replica().set_log_memory_share(
+        environment_.raft,
+        owners.contains(shard->id()) ? owners.size() : store_.routing().map().shards.size());
   }
   refresh_placement();
-  store_.on_map_changed();
+  store_.on_shard_map_changed();
   return {};
 }
 
@@ -366,7 +375,7 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
   config.id = cluster_.id();
   const auto founder = info.founders.find(config.id);
   const NodeIdentity& identity = storage_->identity();
-  const bool joins = info.founders.empty() ? identity.origin.joins()
+  const bool joins = info.founders.empty() ? identity.origin.has_join_address()
                                            : founder == info.founders.end() ||
                                                  founder->second != identity.incarnation;
   const auto add_voters = [&](const auto& founders) {
@@ -374,19 +383,19 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
   };
   if (info.founders.empty()) add_voters(cluster_.membership().initial_members());
   if (!joins) add_voters(info.founders);
-  config.seed = info.is_placed ? environment_.random() : seed_;
+  config.seed = info.is_placed ? environment_.random() : random_seed_;
   Transport& transport = network_ ? static_cast<Transport&>(*network_) : null_transport_;
   group.start({info.id,
                config,
                std::move(restored),
                config_.limits.request_timeout_secs * 1000,
-               {clock_, groups_, transport, *storage_, *snapshot_exchange_, *this, &recorder_,
+               {clock_, groups_, transport, *storage_, *snapshot_exchange_, *this, &raft_recorder_,
                 info.kind, info.is_placed},
                joins});
   groups_.add(group);
-  cluster_.add(group.replica());
+  cluster_.add_replica(group.replica());
   snapshot_exchange_->set_replicas(groups_.replicas());
-  if (info.kind == GroupKind::kData) forwarding_.add(group.replica());
+  if (info.kind == GroupKind::kData) forwarding_.add_replica(group.replica());
   is_status_dirty_ = true;
 }
 
@@ -394,14 +403,14 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
 // completes its pending work.
 inline Node::~Node() {
   network_.reset();
-  cluster_.connect(nullptr);
+  cluster_.set_network(nullptr);
   storage_->stop();  // the storage may post events until stop() returns
   snapshot_exchange_.reset();
   background_save_.reset();
   store_.close();
-  events_.clear();
-  mailbox_.take(events_);
-  events_.clear();  // destroy the events first, because they may refer to the storage
+  drained_events_.clear();
+  mailbox_.take_all(drained_events_);
+  drained_events_.clear();  // destroy the events first, because they may refer to the storage
   storage_.reset();
 }
 
@@ -410,7 +419,7 @@ inline Node::~Node() {
 inline void Node::tick() {
   if (lifecycle_.failure) return;
   groups_.extend_disk_timeouts();
-  groups_.probe_disk_if_stalled(cluster_.is_reading_records());
+  groups_.probe_disk_if_stalled(cluster_.is_reading_metadata());
   for (const auto& [id, replica] : groups_.replicas()) {
     const raft::Raft& raft = replica->raft();
     const bool was_leading = raft.is_leader() && !raft.transferring();
@@ -424,13 +433,15 @@ inline void Node::tick() {
   for (const auto& [id, replica] : groups_.replicas()) groups_.find(id)->tick();
   snapshot_exchange_->tick();
   forwarding_.tick();
-  publishing_.tick();
+  pubsub_relay_.tick();
   const Membership& membership = cluster_.membership();
-  if (sql_) sql_->observe(membership.roles(), membership.record(), storage_->disk_low());
+  if (sql_group_)
+    sql_group_->update_cluster_view(membership.desired_configuration(), membership.record(),
+                                    storage_->disk_low());
   store_.backups().tick();
   store_.tick();
-  moves_.tick();
-  if (lifecycle_.is_stopping) transfer_leadership();
+  move_runner_.tick();
+  if (lifecycle_.is_stopping) transfer_idle_leaderships();
   tick_placement();
   log_status_changes();
   if (storage_->disk_low() != has_reported_disk_low_) is_status_dirty_ = true;
@@ -438,34 +449,34 @@ inline void Node::tick() {
 }
 
 inline void Node::refresh_placement() {
-  for (const GroupId id : cluster_.placement().refresh()) {
-    forwarding_.leadership_changed(id);
-    shard_reports_.placement_changed(id);
-    if (!cluster_.placement().has_replica(id)) groups_.replica(id).refuse_waiting();
+  for (const GroupId id : cluster_.placement().refresh_shard_states()) {
+    forwarding_.on_leadership_changed(id);
+    shard_reports_.on_placement_changed(id);
+    if (!cluster_.placement().has_replica(id)) groups_.replica(id).refuse_waiting_requests();
   }
 }
 
-inline void Node::fail(std::string what, std::string_view headline) {
+inline void Node::fail_fatally(std::string what, std::string_view headline) {
   if (lifecycle_.failure) return;
   logger_.error(headline, {{"reason", what}});
   lifecycle_.failure = std::move(what);
-  for (const auto& [id, replica] : groups_.replicas()) replica->abandon();
-  forwarding_.abandon();
-  store_.backups().begin_stop();
+  for (const auto& [id, replica] : groups_.replicas()) replica->on_disk_failed();
+  forwarding_.fail_all_requests();
+  store_.backups().refuse_new_backups();
 }
 
 inline void Node::log_status_changes() {
   const ClusterVersion version = cluster_.membership().cluster_version();
-  if (version > logged_version_) {
-    logged_version_ = version;
+  if (version > logged_cluster_version_) {
+    logged_cluster_version_ = version;
     logger_.info("the cluster's version has risen; older releases can't run here any more",
                  {{"version", version_text(version)}});
   }
-  const bool is_partitioned = cluster_.placement().has_cut_link();
+  const bool is_partitioned = cluster_.placement().is_partly_partitioned();
   if (!std::exchange(has_logged_partition_, is_partitioned) && is_partitioned)
     logger_.warn(
         "hands over its groups, because it can't reach nodes that others reach: check the network",
-        {{"missing", node_info::missing_members(cluster_)}});
+        {{"missing", node_info::format_unreachable_members(cluster_)}});
   const bool is_low = storage_->disk_low();
   if (std::exchange(has_logged_disk_low_, is_low) == is_low) return;
   if (!is_low) return logger_.info("the disk has room again");
@@ -482,8 +493,8 @@ inline void Node::tick_placement() {
   shard_reports_.tick();
   for (const auto& shard : groups_.shards()) {
     if (!lifecycle_.is_stopping)
-      placement.apply_leader_preference(shard->replica(), shard->state_time_ms() == 0);
-    if (placement.is_removed(shard->id()) && shard->raft().leader() == NodeId{})
+      placement.apply_leader_preference(shard->replica(), shard->last_applied_time_ms() == 0);
+    if (placement.is_self_removed_from(shard->id()) && shard->raft().leader() == NodeId{})
       snapshot_exchange_->drop_replica(shard->id());
   }
   if (!lifecycle_.is_stopping) placement.apply_leader_preference(cluster_.replica(), false);
@@ -491,7 +502,7 @@ inline void Node::tick_placement() {
     if (replica->kind() == GroupKind::kSql && !lifecycle_.is_stopping)
       placement.apply_leader_priority(*replica);
   }
-  is_status_dirty_ = placement.take_dirty() || is_status_dirty_;
+  is_status_dirty_ = placement.take_status_changed() || is_status_dirty_;
 }
 
 inline void Node::send_status() {
@@ -500,53 +511,55 @@ inline void Node::send_status() {
   is_status_dirty_ = false;
   has_reported_disk_low_ = storage_->disk_low();
   if (!network_) return;
-  NodeStatus status = node_info::status_of(view_.sources());
-  status.max_memory_bytes = limits_.write_memory_bytes();
+  NodeStatus status = node_info::node_status_of(view_.components());
+  status.max_memory_bytes = write_limits_.local_memory_limit_bytes();
   status.is_stopping = lifecycle_.is_stopping;
   status.leader_priority = static_cast<std::uint32_t>(config_.node.leader_priority);
-  status.move = moves_.report();
-  status.move_room_bytes = moves_.local_usable_disk_bytes();
+  status.move = move_runner_.sender_report();
+  status.move_room_bytes = move_runner_.local_usable_disk_bytes();
   status.disk_has_stalled = now_ms < leadership_cooldown_end_ms_;
-  shard_reports_.add_to(status);
-  cluster_.placement().heard(cluster_.id(), status);
+  shard_reports_.fill_status(status);
+  cluster_.placement().on_peer_status(cluster_.id(), status);
   // Stop this node if its data differs from the other replicas: it must not serve reads or lead.
-  const auto why = state_check_.check(status, cluster_, groups_.replicas(), now_ms);
-  if (why) fail(storage_->reject_data(*why), ClusterMember::kDataUnsafeMessage);
+  const auto why =
+      divergence_detector_.find_divergence(status, cluster_, groups_.replicas(), now_ms);
+  if (why) fail_fatally(storage_->reject_data(*why), ClusterMember::kDataUnsafeMessage);
   network_->send_status(std::move(status));
 }
 
-inline void Node::end_iteration() {
+inline void Node::end_loop_iteration() {
   if (lifecycle_.failure) return;
-  if (!moves_.is_idle() && moves_.update()) is_status_dirty_ = true;
+  if (!move_runner_.is_idle() && move_runner_.run_move_tasks()) is_status_dirty_ = true;
   if (forwarding_.has_delayed_requests()) forwarding_.serve_delayed_requests();
   storage_->hold_appends(true);
-  groups_.end_iteration();
+  groups_.end_loop_iteration();
   storage_->hold_appends(false);
-  store_.wake(false);
-  forwarding_.end_iteration();
+  store_.wake_change_waiters(false);
+  forwarding_.flush_reads();
   cluster_.refresh_hello_and_voting();
   cluster_.log_lost_entries();
-  shard_reports_.end_iteration();
-  if (shard_reports_.take_dirty() || is_status_dirty_) send_status();
+  shard_reports_.end_loop_iteration();
+  if (shard_reports_.take_status_changed() || is_status_dirty_) send_status();
   if (network_) network_->flush();
   for (const auto& [id, replica] : groups_.replicas()) {
     const raft::Raft& raft = replica->raft();
     if (!raft.is_leader()) continue;
-    round_trips_.sent(id, raft.current_term(), raft.round_sent(),
-                      [this] { return clock_.steady_now(); });
+    round_trip_times_.on_heartbeat_sent(id, raft.current_term(), raft.round_sent(),
+                                        [this] { return clock_.steady_now(); });
   }
 }
 
-inline void Node::leadership_changed(GroupId group) {
+inline void Node::on_leadership_changed(GroupId group) {
   const raft::Raft& raft = groups_.replica(group).raft();
-  forwarding_.leadership_changed(group);
-  const NodeId previous = std::exchange(leaders_[group], raft.leader());
-  if (!raft.is_leader() && network_) network_->forget_heartbeats(group);
+  forwarding_.on_leadership_changed(group);
+  const NodeId previous = std::exchange(last_known_leaders_[group], raft.leader());
+  if (!raft.is_leader() && network_) network_->stop_repeating_heartbeats(group);
   if (cluster_.placement().is_placed(group) && (raft.is_leader() || previous == cluster_.id()))
     is_status_dirty_ = true;
-  if ((raft.leader() == previous && !raft.is_leader()) || cluster_.placement().is_removed(group))
+  if ((raft.leader() == previous && !raft.is_leader()) ||
+      cluster_.placement().is_self_removed_from(group))
     return;
-  const bool is_only_member = cluster_.membership().members().size() == 1;
+  const bool is_only_member = cluster_.membership().member_addrs().size() == 1;
   std::string_view what = "follows";
   if (raft.is_leader()) {
     what = "leads";

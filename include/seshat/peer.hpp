@@ -34,7 +34,7 @@
 //           sockets, but never waits for them.
 // Needs:    the peer/ folder, cluster/replica.hpp (Transport); libgrpc++.
 //
-//   auto peers = seshat::Peers::start({.self = {1}, .listen_addr = "0.0.0.0:7379",
+//   auto peers = seshat::GrpcNetwork::start({.self = {1}, .listen_addr = "0.0.0.0:7379",
 //                                      .dial = {{{2}, "kv-2:7379"}}}, events, log);
 //   if (!peers) return report(peers.error());
 //   (*peers)->set_hello(hello);              // dialing begins
@@ -80,18 +80,18 @@
 namespace seshat {
 
 // The gRPC implementation of Network: this node's connections to all other nodes.
-class Peers final : public Network {
+class GrpcNetwork final : public Network {
  public:
   // Starts to listen. Connects to peers only after set_hello(). `events` must outlive the result.
   // An error says why the address can't be used.
-  static Result<std::unique_ptr<Peers>> start(PeerOptions options, PeerEvents& events,
-                                              const Logger& log);
+  static Result<std::unique_ptr<GrpcNetwork>> start(PeerOptions options, PeerEvents& events,
+                                                    const Logger& log);
   // Ends all streams and waits until gRPC has released them. That usually takes some 10 ms, or
   // about a second if a peer does not respond. It also waits for running snapshot I/O and
   // PeerEvents callbacks. No callback is made afterwards.
-  ~Peers() override;
-  Peers(const Peers&) = delete;
-  Peers& operator=(const Peers&) = delete;
+  ~GrpcNetwork() override;
+  GrpcNetwork(const GrpcNetwork&) = delete;
+  GrpcNetwork& operator=(const GrpcNetwork&) = delete;
 
   // ---- See Network (peer/network.hpp) and its base classes
   void set_hello(Hello hello) override;
@@ -99,20 +99,20 @@ class Peers final : public Network {
   void set_peers(const std::map<NodeId, std::string>& dial) override;
   // Queues a Raft message. If the queue is full or the stream is down, it is dropped and counted.
   void send(GroupId group, raft::Message message) override;
-  PeerLink::PushResult forward(NodeId to, Forwarded forwarded) override {
-    return push(to, std::move(forwarded));
+  PeerLink::PushResult send_forwarded(NodeId to, Forwarded forwarded) override {
+    return enqueue_message(to, std::move(forwarded));
   }
   PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) override {
-    return push(to, std::move(message));
+    return enqueue_message(to, std::move(message));
   }
   void send_now(NodeId to, EncodedMessage message) override {
-    const std::shared_ptr<peer_detail::Peer> peer = core_->peer(to);
+    const std::shared_ptr<peer_detail::Peer> peer = core_->find_peer(to);
     if (!peer) return;
     {
       const std::lock_guard lock(peer->mutex);
       peer->link.push(std::move(message));
     }
-    if (const auto stream = peer->current_stream()) stream->write_next();
+    if (const auto stream = peer->current_stream()) stream->write_queued_frames();
   }
   [[nodiscard]] std::size_t queued_bytes(NodeId to, MessageKind kind) const override {
     const auto found = peers_->find(to);
@@ -120,17 +120,19 @@ class Peers final : public Network {
     const std::lock_guard lock(found->second->mutex);
     return found->second->link.queued_bytes(kind);
   }
-  void publish(NodeId to, Published&& published) override { push(to, std::move(published)); }
+  void send_published(NodeId to, Published&& published) override {
+    enqueue_message(to, std::move(published));
+  }
   void send_status(NodeStatus status) override;
   void flush() override {
     for (const auto& [id, peer] : *peers_) {
-      if (const auto stream = peer->current_stream()) stream->write_next();
+      if (const auto stream = peer->current_stream()) stream->write_queued_frames();
     }
   }
-  void forget_heartbeats(GroupId group) override {
+  void stop_repeating_heartbeats(GroupId group) override {
     for (const auto& [id, peer] : *peers_) {
       const std::lock_guard lock(peer->mutex);
-      peer->link.forget_heartbeat(group);
+      peer->link.stop_repeating_heartbeat(group);
     }
   }
   void disconnect(NodeId peer, std::string reason) override;
@@ -152,18 +154,18 @@ class Peers final : public Network {
   [[nodiscard]] int port() const { return listener_->port(); }
 
  private:
-  PeerLink::PushResult push(NodeId to, auto message) {
+  PeerLink::PushResult enqueue_message(NodeId to, auto message) {
     const auto found = peers_->find(to);
-    if (found == peers_->end()) return PeerLink::PushResult::kLost;
+    if (found == peers_->end()) return PeerLink::PushResult::kDropped;
     const std::lock_guard lock(found->second->mutex);
     return found->second->link.push(std::move(message));
   }
 
-  explicit Peers(std::shared_ptr<peer_detail::Core> core)
+  explicit GrpcNetwork(std::shared_ptr<peer_detail::NetworkCore> core)
       : core_(std::move(core)),
         listener_(std::make_unique<peer_detail::Listener>(core_)),
         peers_(core_->current_peers()) {
-    set_peers(core_->options.dial);
+    set_peers(core_->options.peer_addrs);
   }
   void drop_peer(peer_detail::Peer& peer, const std::string& reason) {
     {
@@ -185,7 +187,7 @@ class Peers final : public Network {
   // which happens when a connection accepts no data and gRPC can't release its call. Detaching is
   // safe, because the thread uses only the shared Core.
   void stop_callback_thread() {
-    core_->callbacks->close();
+    core_->callback_queue->close();
     std::unique_lock lock(core_->mutex);
     const std::chrono::milliseconds timeout(peer_detail::kShutdownTimeoutMs);
     const bool has_callback_thread_ended = core_->state_changed.wait_for(
@@ -195,7 +197,7 @@ class Peers final : public Network {
   }
   // Stops the disk threads. Afterwards, no snapshot reader or writer is called or held.
   void stop_disk_threads() {
-    std::shared_ptr<WorkPool> disk_threads;
+    std::shared_ptr<ThreadPool> disk_threads;
     {
       const std::lock_guard lock(core_->mutex);
       disk_threads = std::move(core_->disk_threads);
@@ -203,14 +205,14 @@ class Peers final : public Network {
     if (disk_threads) disk_threads->stop();
   }
 
-  const std::shared_ptr<peer_detail::Core> core_;
+  const std::shared_ptr<peer_detail::NetworkCore> core_;
   const std::unique_ptr<peer_detail::Listener> listener_;
   std::thread timer_thread_;
   std::thread callback_thread_;
 
   // The members below are used only by the thread that calls send() and flush().
   std::shared_ptr<const peer_detail::PeerMap> peers_;  // Core::peers, cached to avoid locking
-  std::optional<NodeStatus> status_;                   // the last status that was sent
+  std::optional<NodeStatus> last_sent_status_;         // the last status that was sent
 };
 
 // =================================================================================================
@@ -222,37 +224,38 @@ namespace peer_detail {
 // ---- The timer's thread: ticks and dials --------------------------------------------------------
 
 // Returns the IP address that the peer's accepted stream comes from, or "" if there is no stream.
-[[nodiscard]] inline std::string source_ip(Core& core, NodeId peer) {
+[[nodiscard]] inline std::string source_ip(NetworkCore& core, NodeId peer) {
   const std::lock_guard lock(core.mutex);
   const auto found = core.accepted_streams.find(peer);
   return found == core.accepted_streams.end() ? "" : found->second->source_ip();
 }
 
 // Records a failed connection attempt to a peer whose host name has no known IP address.
-inline void fail_unresolved_dial(Core& core, Peer& peer) {
+inline void record_dns_failure(NetworkCore& core, Peer& peer) {
   {
     const std::lock_guard lock(peer.mutex);
-    peer.link.dialed(core.now_ms());
-    if (!peer.link.failed(core.now_ms(), core.options.liveness_timeout_ms)) return;
+    peer.link.on_dial_started(core.now_ms());
+    if (!peer.link.on_dial_failed(core.now_ms(), core.options.liveness_timeout_ms)) return;
   }
-  core.notify_owner([&](PeerEvents&, const Logger& log) {
+  core.notify_event_handler([&](PeerEvents&, const Logger& log) {
     log.warn("can't reach peer; still trying",
              {{"peer", peer.id},
               {"addr", peer.addr},
-              {"reason", core.addresses->lookup_error(peer.addr)}});
+              {"reason", core.address_book->dns_error(peer.addr)}});
   });
 }
 
 // Opens an outgoing stream to `peer`, and sends `hello` as the handshake.
-inline void dial(Core& core, const std::shared_ptr<Peer>& peer, const Hello& hello) {
-  const IpAddresses candidates = core.addresses->candidates(peer->addr, source_ip(core, peer->id));
-  if (candidates.empty()) return fail_unresolved_dial(core, *peer);
+inline void dial(NetworkCore& core, const std::shared_ptr<Peer>& peer, const Hello& hello) {
+  const IpAddresses candidates =
+      core.address_book->candidate_ips(peer->addr, source_ip(core, peer->id));
+  if (candidates.empty()) return record_dns_failure(core, *peer);
   std::shared_ptr<OutgoingPeerStream> stream;
   {
     const std::lock_guard lock(peer->mutex);
     if (peer->is_removed) return;
     stream = peer->stream = std::make_shared<OutgoingPeerStream>(core.shared_from_this(), peer);
-    peer->link.dialed(core.now_ms());
+    peer->link.on_dial_started(core.now_ms());
   }
   if (core.register_outgoing(stream)) return stream->start(hello, candidates);
   const std::lock_guard lock(peer->mutex);
@@ -260,21 +263,21 @@ inline void dial(Core& core, const std::shared_ptr<Peer>& peer, const Hello& hel
 }
 
 // Returns whether `peer` has no stream and its next connection attempt is due.
-[[nodiscard]] inline bool dial_due(Core& core, const Peer& peer) {
+[[nodiscard]] inline bool is_dial_due(NetworkCore& core, const Peer& peer) {
   const std::lock_guard lock(peer.mutex);
-  return !peer.stream && peer.link.dial_due(core.now_ms());
+  return !peer.stream && peer.link.is_dial_due(core.now_ms());
 }
 
 // Dials each peer whose next attempt is due. If a peer's address has changed, its old stream must
 // end first, so that on_peer_down comes before the new stream's on_peer_up.
-inline void dial_due_peers(Core& core) {
+inline void dial_due_peers(NetworkCore& core) {
   const std::optional<Hello> hello = core.current_hello();
   if (!hello) return;
   const std::shared_ptr<const PeerMap> peers = core.current_peers();
   for (const auto& [id, peer] : *peers) {
-    if (!dial_due(core, *peer)) continue;
+    if (!is_dial_due(core, *peer)) continue;
     bool has_old_stream = false;
-    for (const auto& stream : core.streams(core.outgoing_rpcs))
+    for (const auto& stream : core.list_streams(core.outgoing_rpcs))
       has_old_stream |= stream->blocks_dial_to(id);
     if (!has_old_stream) dial(core, peer, *hello);
   }
@@ -282,24 +285,24 @@ inline void dial_due_peers(Core& core) {
 
 // Forwards gRPC's log lines to the node's log, and runs the periodic work of all streams, calls and
 // snapshot transfers.
-inline void tick(Core& core) {
+inline void tick_all_streams(NetworkCore& core) {
   for (const GrpcLogLine& line : take_grpc_log()) core.log_repeated_fault(line.text, line.from);
   // Tick outgoing streams first: their keepalives make keepalives on incoming streams unnecessary.
-  for (const auto& stream : core.streams(core.outgoing_rpcs)) stream->tick();
-  for (const auto& stream : core.streams(core.incoming_streams)) stream->tick();
-  for (const auto& stream : core.streams(core.heartbeat_streams)) stream->tick();
-  for (const auto& call : core.streams(core.calls)) call->tick();
-  for (const auto& transfer : core.streams(core.outgoing_snapshots)) transfer->tick();
-  for (const auto& stream : core.streams(core.incoming_snapshots)) stream->tick();
+  for (const auto& stream : core.list_streams(core.outgoing_rpcs)) stream->tick();
+  for (const auto& stream : core.list_streams(core.incoming_streams)) stream->tick();
+  for (const auto& stream : core.list_streams(core.heartbeat_streams)) stream->tick();
+  for (const auto& call : core.list_streams(core.incoming_calls)) call->tick();
+  for (const auto& transfer : core.list_streams(core.outgoing_snapshots)) transfer->tick();
+  for (const auto& stream : core.list_streams(core.incoming_snapshots)) stream->tick();
 }
 
 // Returns whether every peer stream is up and no call or snapshot is in progress, so that the timer
 // can tick less often. Always returns false if the timer must repeat heartbeats.
-[[nodiscard]] inline bool is_stable(Core& core) {
+[[nodiscard]] inline bool can_timer_idle(NetworkCore& core) {
   if (core.options.repeats_heartbeats) return false;
   {
     const std::lock_guard lock(core.mutex);
-    if (!core.calls.empty()) return false;
+    if (!core.incoming_calls.empty()) return false;
     if (!core.outgoing_snapshots.empty() || !core.incoming_snapshots.empty()) return false;
   }
   const std::shared_ptr<const PeerMap> peers = core.current_peers();
@@ -307,41 +310,41 @@ inline void tick(Core& core) {
           *peers, [](const auto& peer) { return peer.second->current_stream() != nullptr; }))
     return false;
   const auto is_established = [](const auto& stream) { return stream->is_established(); };
-  return std::ranges::all_of(core.streams(core.outgoing_rpcs), is_established) &&
-         std::ranges::all_of(core.streams(core.incoming_streams), is_established);
+  return std::ranges::all_of(core.list_streams(core.outgoing_rpcs), is_established) &&
+         std::ranges::all_of(core.list_streams(core.incoming_streams), is_established);
 }
 
 // Runs the timer thread, which ticks all streams and dials peers, until Peers is destroyed.
-inline void run_timer(Core& core) {
+inline void run_timer_thread(NetworkCore& core) {
   name_this_thread("peer-timer");
   using SteadyClock = std::chrono::steady_clock;
   auto ticked = SteadyClock::now();
   bool is_idle = false;
   std::unique_lock lock(core.mutex);
-  while (!core.stopping()) {
-    const auto due = ticked + std::chrono::milliseconds(is_idle ? kIdlePeriodTicks * core.tick_ms
-                                                                : core.tick_ms);
+  while (!core.is_stopping()) {
+    const auto due = ticked + std::chrono::milliseconds(
+                                  is_idle ? kIdleTimerPeriodTicks * core.tick_ms : core.tick_ms);
     core.state_changed.wait_until(lock, due,
-                                  [&] { return core.should_wake_timer || core.stopping(); });
+                                  [&] { return core.should_wake_timer || core.is_stopping(); });
     core.should_wake_timer = false;
     lock.unlock();
     (void)core.now_ms();  // PeerClock loses time unless it is read regularly
     if (const auto now = SteadyClock::now(); now >= due) {
       ticked = now;
-      if (!core.stopping()) tick(core);
+      if (!core.is_stopping()) tick_all_streams(core);
     }
-    if (!core.stopping()) dial_due_peers(core);
-    is_idle = is_stable(core);
+    if (!core.is_stopping()) dial_due_peers(core);
+    is_idle = can_timer_idle(core);
     lock.lock();
   }
 }
 
 // ---- The callback thread ------------------------------------------------------------------------
 
-inline void run_callbacks(Core& core) {
+inline void run_callback_thread(NetworkCore& core) {
   name_this_thread("seshat-peers");
-  core.callbacks->run([&core] {
-    core.notify_owner([](PeerEvents& events, const Logger&) { events.on_batch_end(); });
+  core.callback_queue->run([&core] {
+    core.notify_event_handler([](PeerEvents& events, const Logger&) { events.on_batch_end(); });
   });
   const std::lock_guard lock(core.mutex);
   core.has_callback_thread_ended = true;
@@ -352,39 +355,42 @@ inline void run_callbacks(Core& core) {
 
 // ---- Peers --------------------------------------------------------------------------------------
 
-inline Result<std::unique_ptr<Peers>> Peers::start(PeerOptions options, PeerEvents& events,
-                                                   const Logger& log) {
-  std::unique_ptr<Peers> peers(
-      new Peers(std::make_shared<peer_detail::Core>(std::move(options), events, log)));
+inline Result<std::unique_ptr<GrpcNetwork>> GrpcNetwork::start(PeerOptions options,
+                                                               PeerEvents& events,
+                                                               const Logger& log) {
+  std::unique_ptr<GrpcNetwork> peers(
+      new GrpcNetwork(std::make_shared<peer_detail::NetworkCore>(std::move(options), events, log)));
   if (const Result<void> started = peers->listener_->start(); !started) {
     return Error{"can't listen on " + peers->core_->options.listen_addr +
                  " for peers: " + started.error().text +
                  "; choose another address, or stop the program that uses it"};
   }
   peers->callback_thread_ =
-      std::thread([core = peers->core_] { peer_detail::run_callbacks(*core); });
+      std::thread([core = peers->core_] { peer_detail::run_callback_thread(*core); });
   peers->core_->disk_threads->start(peer_detail::kDiskThreads, "peer-slow");
-  peers->timer_thread_ = std::thread([core = peers->core_] { peer_detail::run_timer(*core); });
+  peers->timer_thread_ =
+      std::thread([core = peers->core_] { peer_detail::run_timer_thread(*core); });
   return peers;
 }
 
-inline Peers::~Peers() {
+inline GrpcNetwork::~GrpcNetwork() {
   core_->stop_notifying();
-  for (const auto& transfer : core_->streams(core_->outgoing_snapshots)) {
-    transfer->give_up("this node is stopping");
+  for (const auto& transfer : core_->list_streams(core_->outgoing_snapshots)) {
+    transfer->fail_transfer("this node is stopping");
   }
   if (timer_thread_.joinable()) timer_thread_.join();
-  for (const auto& stream : core_->streams(core_->outgoing_rpcs)) stream->abort_call("stopped");
-  for (const auto& stream : core_->streams(core_->incoming_streams)) {
+  for (const auto& stream : core_->list_streams(core_->outgoing_rpcs))
+    stream->abort_call("stopped");
+  for (const auto& stream : core_->list_streams(core_->incoming_streams)) {
     stream->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
   }
-  for (const auto& stream : core_->streams(core_->heartbeat_streams)) {
+  for (const auto& stream : core_->list_streams(core_->heartbeat_streams)) {
     stream->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
   }
-  for (const auto& call : core_->streams(core_->calls)) {
-    call->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
+  for (const auto& call : core_->list_streams(core_->incoming_calls)) {
+    call->end_with_error("the node is stopping", grpc::StatusCode::UNAVAILABLE);
   }
-  for (const auto& stream : core_->streams(core_->incoming_snapshots)) {
+  for (const auto& stream : core_->list_streams(core_->incoming_snapshots)) {
     stream->end("the node is stopping", grpc::StatusCode::UNAVAILABLE);
   }
   stop_disk_threads();
@@ -393,7 +399,7 @@ inline Peers::~Peers() {
   if (callback_thread_.joinable()) stop_callback_thread();
 }
 
-inline void Peers::set_hello(Hello hello) {
+inline void GrpcNetwork::set_hello(Hello hello) {
   {
     const std::lock_guard lock(core_->mutex);
     core_->hello = std::move(hello);
@@ -401,7 +407,7 @@ inline void Peers::set_hello(Hello hello) {
   core_->wake_timer();
 }
 
-inline void Peers::set_peers(const std::map<NodeId, std::string>& dial) {
+inline void GrpcNetwork::set_peers(const std::map<NodeId, std::string>& dial) {
   auto next = std::make_shared<peer_detail::PeerMap>();
   for (const auto& [id, addr] : dial) {
     if (id == core_->options.self) continue;
@@ -411,7 +417,7 @@ inline void Peers::set_peers(const std::map<NodeId, std::string>& dial) {
       peer = known->second;
     } else {
       peer = std::make_shared<peer_detail::Peer>(id, addr, core_->options);
-      if (status_) peer->link.set_status(*status_);
+      if (last_sent_status_) peer->link.set_status(*last_sent_status_);
     }
   }
   const std::shared_ptr<const peer_detail::PeerMap> before = std::exchange(peers_, next);
@@ -423,7 +429,7 @@ inline void Peers::set_peers(const std::map<NodeId, std::string>& dial) {
   for (const auto& [id, peer] : *before) {
     const auto kept = next->find(id);
     if (kept == next->end()) {
-      drop_peer(*peer, peer_detail::kNoLongerPeer);
+      drop_peer(*peer, peer_detail::kPeerRemovedReason);
       end_incoming_stream(id, "it removed this node from its peers");
     } else if (kept->second != peer) {
       drop_peer(*peer, "its address has changed");
@@ -432,7 +438,7 @@ inline void Peers::set_peers(const std::map<NodeId, std::string>& dial) {
   core_->wake_timer();
 }
 
-inline void Peers::send(GroupId group, raft::Message message) {
+inline void GrpcNetwork::send(GroupId group, raft::Message message) {
   const auto found = peers_->find(message.to);
   if (found == peers_->end()) return;
   peer_detail::Peer& peer = *found->second;
@@ -442,34 +448,35 @@ inline void Peers::send(GroupId group, raft::Message message) {
     pushed = peer.link.push({group, std::move(message)});
   }
   if (pushed == PeerLink::PushResult::kTooLarge) {
-    core_->log_fault("dropped a message that exceeds the size limit", peer.id, "");
+    core_->log_peer_fault("dropped a message that exceeds the size limit", peer.id, "");
   }
 }
 
-inline void Peers::send_status(NodeStatus status) {
+inline void GrpcNetwork::send_status(NodeStatus status) {
   for (const auto& [id, peer] : *peers_) {
     const std::lock_guard lock(peer->mutex);
     peer->link.set_status(status);
   }
-  status_ = std::move(status);
+  last_sent_status_ = std::move(status);
 }
 
-inline void Peers::disconnect(NodeId id, std::string reason) {
+inline void GrpcNetwork::disconnect(NodeId id, std::string reason) {
   end_incoming_stream(id, reason);
-  const std::shared_ptr<peer_detail::Peer> peer = core_->peer(id);
+  const std::shared_ptr<peer_detail::Peer> peer = core_->find_peer(id);
   if (!peer) return;
   if (const auto to = peer->current_stream()) to->abort_and_back_off(std::move(reason));
 }
 
-inline void Peers::call(const std::string& addr, const CallRequest& request,
-                        std::uint64_t timeout_ms, std::function<void(Result<CallReply>)> done) {
+inline void GrpcNetwork::call(const std::string& addr, const CallRequest& request,
+                              std::uint64_t timeout_ms,
+                              std::function<void(Result<CallReply>)> done) {
   const auto call =
       std::make_shared<peer_detail::OutgoingCall>(core_, addr, timeout_ms, std::move(done));
   if (!core_->register_outgoing(call)) return call->abort_call("this node is stopping");
   call->start(request);
 }
 
-inline std::shared_ptr<SnapshotTransfer> Peers::send_snapshot(
+inline std::shared_ptr<SnapshotTransfer> GrpcNetwork::send_snapshot(
     const std::string& addr, const SnapshotOffer& offer, std::shared_ptr<SnapshotReader> reader,
     SnapshotTransferOptions options, std::function<void(Result<Index>)> done) {
   auto transfer = std::make_shared<peer_detail::OutgoingSnapshot>(
@@ -477,28 +484,30 @@ inline std::shared_ptr<SnapshotTransfer> Peers::send_snapshot(
   bool is_stopping = false;
   {
     const std::lock_guard lock(core_->mutex);
-    is_stopping = core_->stopping();
+    is_stopping = core_->is_stopping();
     if (!is_stopping) core_->outgoing_snapshots.emplace(transfer.get(), transfer);
     core_->wake_timer_locked();
   }
-  is_stopping ? transfer->give_up("this node is stopping") : transfer->tick();
+  is_stopping ? transfer->fail_transfer("this node is stopping") : transfer->tick();
   return transfer;
 }
 
-inline void Peers::set_security(PeerSecurity security) { core_->security.set(std::move(security)); }
+inline void GrpcNetwork::set_security(PeerSecurity security) {
+  core_->security.set(std::move(security));
+}
 
-inline bool Peers::is_connected(NodeId id) const {
+inline bool GrpcNetwork::is_connected(NodeId id) const {
   const auto found = peers_->find(id);
   if (found == peers_->end()) return false;
   {
     const std::lock_guard lock(found->second->mutex);
-    if (!found->second->link.stats().up) return false;
+    if (!found->second->link.stats().is_up) return false;
   }
   const std::lock_guard lock(core_->mutex);
   return core_->accepted_streams.contains(id);
 }
 
-inline std::map<NodeId, PeerStats> Peers::stats() const {
+inline std::map<NodeId, PeerStats> GrpcNetwork::stats() const {
   std::map<NodeId, PeerStats> all;
   const std::shared_ptr<const peer_detail::PeerMap> peers = core_->current_peers();
   for (const auto& [id, peer] : *peers) {
@@ -512,8 +521,8 @@ inline std::map<NodeId, PeerStats> Peers::stats() const {
 
 namespace peer_detail {
 
-inline PeerOptions peer_options(const Config& config, const PeerSecurity& security,
-                                const NetworkSettings& settings) {
+inline PeerOptions make_peer_options(const Config& config, const PeerSecurity& security,
+                                     const NetworkSettings& settings) {
   // Copying a value above this size takes so long that heartbeats may be late.
   constexpr std::size_t kLargeValueBytes = 1 << 20;
   PeerOptions options;
@@ -524,9 +533,9 @@ inline PeerOptions peer_options(const Config& config, const PeerSecurity& securi
   options.limits.configured_message_size_bytes = std::max<std::size_t>(
       options.limits.configured_message_size_bytes, settings.max_operation_size_bytes + (1U << 16));
   options.repeats_heartbeats = config.limits.max_value_size_bytes > kLargeValueBytes;
-  options.dial = settings.dial;
+  options.peer_addrs = settings.peer_addrs;
   // Leave a quarter of the file descriptors for outgoing connections.
-  options.max_connections = file_shares(config).peers / 4 * 3;
+  options.max_connections = open_file_budget(config).peers / 4 * 3;
   return options;
 }
 
@@ -536,8 +545,8 @@ template <class>
 Result<std::unique_ptr<Network>> open_network(const Config& config, const PeerSecurity& security,
                                               const Logger& logger, const NetworkSettings& settings,
                                               PeerEvents& events) {
-  Result<std::unique_ptr<Peers>> peers =
-      Peers::start(peer_detail::peer_options(config, security, settings), events, logger);
+  Result<std::unique_ptr<GrpcNetwork>> peers = GrpcNetwork::start(
+      peer_detail::make_peer_options(config, security, settings), events, logger);
   if (!peers) return peers.error();
   return std::unique_ptr<Network>(*std::move(peers));
 }
@@ -547,7 +556,7 @@ Result<std::unique_ptr<Network>> open_network(const Config& config, const PeerSe
 namespace peer_detail {
 
 // Ignores all events, for a program that makes only outgoing calls.
-class NoEvents final : public PeerEvents {
+class NullPeerEvents final : public PeerEvents {
  public:
   void on_hello(Hello, std::function<void(HelloReply)>) override {}
   void on_frame(NodeId, std::uint64_t, Frame) override {}
@@ -555,24 +564,26 @@ class NoEvents final : public PeerEvents {
   void on_peer_refused(NodeId, HelloReply) override {}
   void on_peer_down(NodeId, std::string) override {}
   void on_call(CallRequest, std::function<void(CallReply)>) override {}
-  void on_snapshot_offer(SnapshotOffer, std::function<void(SnapshotAnswer)>) override {}
+  void on_snapshot_offer(SnapshotOffer, std::function<void(SnapshotOfferDecision)>) override {}
   void on_snapshot_received(GroupId, std::shared_ptr<SnapshotWriter>,
                             std::function<void(SnapshotReply)>) override {}
-  void on_snapshot_broken(GroupId, std::shared_ptr<SnapshotWriter>, std::string) override {}
-  void on_snapshot_failed(GroupId, std::shared_ptr<SnapshotWriter>, std::string) override {}
+  void on_snapshot_interrupted(GroupId, std::shared_ptr<SnapshotWriter>, std::string) override {}
+  void on_snapshot_write_failed(GroupId, std::shared_ptr<SnapshotWriter>, std::string) override {}
 };
 
 }  // namespace peer_detail
 
 template <class>
-std::vector<Result<CallReply>> call_nodes(const Calls& calls, const PeerSecurity& security) {
+std::vector<Result<CallReply>> call_nodes(const MultiNodeCall& calls,
+                                          const PeerSecurity& security) {
   PeerOptions options;
   options.self = calls.request.from;
   options.listen_addr = "127.0.0.1:0";  // any free port; nobody connects to it
   options.security = security;
-  peer_detail::NoEvents events;
+  peer_detail::NullPeerEvents events;
   const Logger silent(LogLevel::kError, LogFormat::kText, [](std::string_view) {});
-  const Result<std::unique_ptr<Peers>> peers = Peers::start(std::move(options), events, silent);
+  const Result<std::unique_ptr<GrpcNetwork>> peers =
+      GrpcNetwork::start(std::move(options), events, silent);
   if (!peers) return {calls.addrs.size(), Result<CallReply>(peers.error())};
   std::vector<std::future<Result<CallReply>>> replies;
   for (const std::string& addr : calls.addrs) {

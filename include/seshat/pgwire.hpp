@@ -4,7 +4,7 @@
 //   first packet    length (4)  code (4)  ...     a startup, or a request for TLS or to cancel
 //   message         type (1)  length (4)  body    both lengths count themselves
 //
-//   std::string query = pgwire::Body().text("SELECT 1").message('Q');
+//   std::string query = pgwire::MessageBuilder().text("SELECT 1").to_message('Q');
 //
 // See https://www.postgresql.org/docs/current/protocol-message-formats.html.
 //
@@ -23,9 +23,9 @@
 
 namespace seshat::pgwire {
 
-inline constexpr std::size_t kHeadBytes = 5;                 // a message's type byte and length
+inline constexpr std::size_t kMessageHeaderBytes = 5;        // a message's type byte and length
 inline constexpr std::size_t kMaxFirstPacketBytes = 10'000;  // as in PostgreSQL
-inline constexpr std::uint32_t kVersion3 = 3U << 16;
+inline constexpr std::uint32_t kProtocolVersion3 = 3U << 16;
 inline constexpr std::uint32_t kCancelRequestCode = 80877102;
 inline constexpr std::uint32_t kTlsRequestCode = 80877103;
 inline constexpr std::uint32_t kGssRequestCode = 80877104;
@@ -35,51 +35,60 @@ using Parameters = std::map<std::string, std::string>;
 // ---- Writing ------------------------------------------------------------------------------------
 
 // Builds the body of a message, field by field.
-class Body {
+class MessageBuilder {
  public:
   // Appends `value` as a big-endian integer of `size_bytes` bytes.
-  Body& number(std::uint64_t value, std::size_t size_bytes) {
+  MessageBuilder& add_integer(std::uint64_t value, std::size_t size_bytes) {
     while (size_bytes-- > 0) bytes_ += static_cast<char>(value >> (8 * size_bytes));
     return *this;
   }
-  Body& bytes(std::string_view bytes) {
+  MessageBuilder& add_bytes(std::string_view bytes) {
     bytes_ += bytes;
     return *this;
   }
   // Appends `text` and a terminating zero byte. If `text` contains a zero byte, it is cut there.
-  Body& text(std::string_view text) { return bytes(text.substr(0, text.find('\0'))).number(0, 1); }
+  MessageBuilder& add_cstring(std::string_view text) {
+    return add_bytes(text.substr(0, text.find('\0'))).add_integer(0, 1);
+  }
 
   // Returns the body with a length prefix but no type byte, the format of startup packets.
-  [[nodiscard]] std::string packet() const {
-    return Body().number(bytes_.size() + 4, 4).bytes_ + bytes_;
+  [[nodiscard]] std::string to_startup_packet() const {
+    return MessageBuilder().add_integer(bytes_.size() + 4, 4).bytes_ + bytes_;
   }
   // Returns the complete message: the byte `type`, the length, and this body.
-  [[nodiscard]] std::string message(char type) const { return type + packet(); }
+  [[nodiscard]] std::string to_message(char type) const { return type + to_startup_packet(); }
 
  private:
   std::string bytes_;
 };
 
 // Encodes a StartupMessage, with which a client opens a session.
-[[nodiscard]] inline std::string startup(const Parameters& parameters,
-                                         std::uint32_t version = kVersion3) {
-  Body body;
-  body.number(version, 4);
-  for (const auto& [name, value] : parameters) body.text(name).text(value);
-  return body.number(0, 1).packet();
+[[nodiscard]] inline std::string encode_startup_message(const Parameters& parameters,
+                                                        std::uint32_t version = kProtocolVersion3) {
+  MessageBuilder body;
+  body.add_integer(version, 4);
+  for (const auto& [name, value] : parameters) body.add_cstring(name).add_cstring(value);
+  return body.add_integer(0, 1).to_startup_packet();
 }
 
 // Returns a CancelRequest. `key` is the body of the session's BackendKeyData.
-[[nodiscard]] inline std::string cancel(std::string_view key) {
-  return Body().number(kCancelRequestCode, 4).bytes(key).packet();
+[[nodiscard]] inline std::string encode_cancel_request(std::string_view key) {
+  return MessageBuilder().add_integer(kCancelRequestCode, 4).add_bytes(key).to_startup_packet();
 }
 
 // Returns an ErrorResponse, or a NoticeResponse if `severity` is "WARNING". `code` is an SQLSTATE.
-[[nodiscard]] inline std::string error(std::string_view severity, std::string_view code,
-                                       std::string_view text) {
-  Body body;
-  body.bytes("S").text(severity).bytes("V").text(severity).bytes("C").text(code);
-  return body.bytes("M").text(text).number(0, 1).message(severity == "WARNING" ? 'N' : 'E');
+[[nodiscard]] inline std::string encode_error_or_notice(std::string_view severity,
+                                                        std::string_view code,
+                                                        std::string_view text) {
+  MessageBuilder body;
+  body.add_bytes("S")
+      .add_cstring(severity)
+      .add_bytes("V")
+      .add_cstring(severity)
+      .add_bytes("C")
+      .add_cstring(code);
+  return body.add_bytes("M").add_cstring(text).add_integer(0, 1).to_message(
+      severity == "WARNING" ? 'N' : 'E');
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
@@ -89,25 +98,25 @@ class Reader {
  public:
   explicit Reader(std::string_view body) : unread_bytes_(body) {}
 
-  std::string_view bytes(std::size_t count) {
+  std::string_view read_bytes(std::size_t count) {
     has_failed_ = has_failed_ || count > unread_bytes_.size();
     if (has_failed_) unread_bytes_ = {};
     const std::string_view taken = unread_bytes_.substr(0, count);
     unread_bytes_.remove_prefix(taken.size());
     return taken;
   }
-  std::uint64_t number(std::size_t size_bytes) {
+  std::uint64_t read_integer(std::size_t size_bytes) {
     std::uint64_t value = 0;
-    for (const char c : bytes(size_bytes)) value = value << 8 | static_cast<unsigned char>(c);
+    for (const char c : read_bytes(size_bytes)) value = value << 8 | static_cast<unsigned char>(c);
     return value;
   }
-  std::string_view text() {
-    const std::string_view taken = bytes(unread_bytes_.find('\0'));
-    bytes(1);
+  std::string_view read_cstring() {
+    const std::string_view taken = read_bytes(unread_bytes_.find('\0'));
+    read_bytes(1);
     return taken;
   }
-  [[nodiscard]] std::string_view rest() const { return unread_bytes_; }
-  [[nodiscard]] bool failed() const { return has_failed_; }
+  [[nodiscard]] std::string_view unread_bytes() const { return unread_bytes_; }
+  [[nodiscard]] bool has_failed() const { return has_failed_; }
 
  private:
   std::string_view unread_bytes_;
@@ -116,9 +125,9 @@ class Reader {
 
 // Returns a field of an error or a notice, or "" if it is missing. `name` is 'C' for the SQLSTATE,
 // and 'M' for the message.
-[[nodiscard]] inline std::string_view field_of(std::string_view body, char name) {
+[[nodiscard]] inline std::string_view find_error_field(std::string_view body, char name) {
   Reader in(body);
-  for (std::string_view field = in.text(); !field.empty(); field = in.text()) {
+  for (std::string_view field = in.read_cstring(); !field.empty(); field = in.read_cstring()) {
     if (field.front() == name) return field.substr(1);
   }
   return {};
@@ -138,66 +147,68 @@ struct FirstPacket {
 };
 
 // Parses the first packet of a connection: a startup message, or a TLS, GSS or cancel request.
-[[nodiscard]] inline FirstPacket first_packet(std::string_view input) {
+[[nodiscard]] inline FirstPacket parse_first_packet(std::string_view input) {
   using Kind = FirstPacket::Kind;
   Reader head(input);
-  const std::size_t size_bytes = head.number(4);
-  if (head.failed()) return {};
+  const std::size_t size_bytes = head.read_integer(4);
+  if (head.has_failed()) return {};
   if (size_bytes < 8 || size_bytes > kMaxFirstPacketBytes) return {Kind::kInvalid};
   if (input.size() < size_bytes) return {};
   Reader in(input.substr(4, size_bytes - 4));
-  const auto code = static_cast<std::uint32_t>(in.number(4));
-  if (code == kCancelRequestCode) return {Kind::kCancel, size_bytes, 0, {}, std::string(in.rest())};
+  const auto code = static_cast<std::uint32_t>(in.read_integer(4));
+  if (code == kCancelRequestCode)
+    return {Kind::kCancel, size_bytes, 0, {}, std::string(in.unread_bytes())};
   if (code == kTlsRequestCode) return {Kind::kTls, size_bytes};
   if (code == kGssRequestCode) return {Kind::kGss, size_bytes};
   FirstPacket packet{Kind::kStartup, size_bytes, code};
-  for (std::string_view name = in.text(); !name.empty(); name = in.text()) {
-    packet.parameters[std::string(name)] = in.text();
+  for (std::string_view name = in.read_cstring(); !name.empty(); name = in.read_cstring()) {
+    packet.parameters[std::string(name)] = in.read_cstring();
   }
-  if (code >> 16 != 3 || in.failed() || !in.rest().empty()) return {Kind::kInvalid};
+  if (code >> 16 != 3 || in.has_failed() || !in.unread_bytes().empty()) return {Kind::kInvalid};
   return packet;
 }
 
 // Splits a byte stream into PostgreSQL protocol messages. The bytes may arrive in chunks of any
 // size.
-class Scanner {
+class MessageScanner {
  public:
   // Creates a scanner that keeps only the first `kept_bytes` of each message body.
-  explicit Scanner(std::size_t kept_bytes) : max_kept_body_bytes_(kept_bytes) {}
+  explicit MessageScanner(std::size_t kept_bytes) : max_kept_body_bytes_(kept_bytes) {}
 
   // Consumes `input` up to the end of the next message. Returns whether the message is complete.
-  [[nodiscard]] bool next(std::string_view& input) {
-    if (header_.size() == kHeadBytes && remaining_body_bytes_ == 0) header_.clear();
-    if (header_.size() < kHeadBytes) {
-      header_ += take(input, kHeadBytes - header_.size());
-      if (header_.size() < kHeadBytes) return false;
-      remaining_body_bytes_ = size_bytes();
+  [[nodiscard]] bool read_next_message(std::string_view& input) {
+    if (header_.size() == kMessageHeaderBytes && remaining_body_bytes_ == 0) header_.clear();
+    if (header_.size() < kMessageHeaderBytes) {
+      header_ += take_prefix(input, kMessageHeaderBytes - header_.size());
+      if (header_.size() < kMessageHeaderBytes) return false;
+      remaining_body_bytes_ = declared_body_bytes();
       body_.clear();
     }
-    const std::string_view part = take(input, remaining_body_bytes_);
+    const std::string_view part = take_prefix(input, remaining_body_bytes_);
     remaining_body_bytes_ -= part.size();
     body_ += part.substr(0, max_kept_body_bytes_ - body_.size());
     return remaining_body_bytes_ == 0;
   }
 
-  // These three functions describe the message that next() has completed.
+  // These three functions describe the message that read_next_message() has completed.
   [[nodiscard]] char type() const { return header_.empty() ? '\0' : header_.front(); }
   [[nodiscard]] std::string_view body() const { return body_; }
   // Returns whether body() holds only the beginning of the message's body.
-  [[nodiscard]] bool is_truncated() const { return size_bytes() > body_.size(); }
+  [[nodiscard]] bool is_truncated() const { return declared_body_bytes() > body_.size(); }
   // Returns whether the stream is at a message boundary, where another message could be inserted.
   [[nodiscard]] bool is_between_messages() const {
-    return header_.empty() || (header_.size() == kHeadBytes && remaining_body_bytes_ == 0);
+    return header_.empty() || (header_.size() == kMessageHeaderBytes && remaining_body_bytes_ == 0);
   }
 
  private:
-  static std::string_view take(std::string_view& input, std::size_t count) {
+  static std::string_view take_prefix(std::string_view& input, std::size_t count) {
     const std::string_view taken = input.substr(0, count);
     input.remove_prefix(taken.size());
     return taken;
   }
-  [[nodiscard]] std::size_t size_bytes() const {
-    return std::max<std::size_t>(Reader(std::string_view(header_).substr(1)).number(4), 4) - 4;
+  [[nodiscard]] std::size_t declared_body_bytes() const {
+    return std::max<std::size_t>(Reader(std::string_view(header_).substr(1)).read_integer(4), 4) -
+           4;
   }
 
   std::size_t max_kept_body_bytes_;

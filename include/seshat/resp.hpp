@@ -144,7 +144,7 @@ class RequestParser {
  private:
   enum class ParseState : std::uint8_t { kType, kInline, kCount, kBulkHeader, kBulkBody };
   // The location of one argument within the request's bytes.
-  struct Extent {
+  struct ByteRange {
     std::size_t offset;
     std::size_t size;
   };
@@ -158,17 +158,17 @@ class RequestParser {
   bool split_inline(std::string_view line);
   bool parse_inline_argument(std::string_view line, std::size_t& at);
   void append_quoted_char(std::string_view line, std::size_t& at, char quote);
-  void finish_multibulk(std::string_view request) {
-    args_.resize(arg_extents_.size());
-    for (std::size_t i = 0; i < arg_extents_.size(); ++i) {
-      args_[i] = std::string_view(request.data() + arg_extents_[i].offset, arg_extents_[i].size);
+  void build_argument_views(std::string_view request) {
+    args_.resize(arg_ranges_.size());
+    for (std::size_t i = 0; i < arg_ranges_.size(); ++i) {
+      args_[i] = std::string_view(request.data() + arg_ranges_[i].offset, arg_ranges_[i].size);
     }
   }
   // Resets the parser for the next request.
   void begin_request() {
     state_ = ParseState::kType;
-    position_ = line_scan_offset_ = total_size_ = 0;
-    arg_extents_.clear();
+    position_ = line_scan_offset_ = total_argument_bytes_ = 0;
+    arg_ranges_.clear();
   }
   void free_large_buffers();
   Status fail(std::string error) {
@@ -179,7 +179,7 @@ class RequestParser {
 
   static constexpr std::int64_t kMaxUntrustedArguments = 10;
   // The maximum size of one argument from a client that has not authenticated.
-  static constexpr std::int64_t kMaxUntrustedSizeBytes = 16'384;
+  static constexpr std::int64_t kMaxUntrustedBulkBytes = 16'384;
 
   Limits limits_;
   // Whether the client is authenticated. If not, stricter size limits apply.
@@ -192,8 +192,8 @@ class RequestParser {
   std::size_t remaining_args_ = 0;
   std::size_t bulk_size_ = 0;
   // The total length of the request's arguments so far.
-  std::size_t total_size_ = 0;
-  std::vector<Extent> arg_extents_;
+  std::size_t total_argument_bytes_ = 0;
+  std::vector<ByteRange> arg_ranges_;
   // The results of the last parse().
   std::size_t consumed_bytes_ = 0;
   std::vector<std::string_view> args_;
@@ -219,10 +219,10 @@ class Writer {
 
   // Writes a status such as "OK" (spec: Simple strings). CR and LF become spaces, so that no text
   // can start a second reply.
-  void simple_string(std::string_view text) { line('+', text); }
+  void simple_string(std::string_view text) { write_line('+', text); }
   // Writes an error (spec: Simple errors). `text` begins with an error code, as in "ERR syntax
   // error". CR and LF become spaces.
-  void error(std::string_view text) { line('-', text); }
+  void error(std::string_view text) { write_line('-', text); }
   // Writes `number` as a signed 64-bit integer (spec: Integers).
   void integer(std::integral auto number) { write_header(':', static_cast<std::int64_t>(number)); }
   // Writes a binary-safe string (spec: Bulk strings).
@@ -267,7 +267,9 @@ class Writer {
   // Writes a double as number_text() formats it (spec: Doubles). RESP2 gets a bulk string.
   void double_number(double number);
   // Writes a decimal integer of any length (spec: Big numbers). RESP2 gets a bulk string.
-  void big_number(std::string_view decimal) { is_resp3() ? line('(', decimal) : bulk(decimal); }
+  void big_number(std::string_view decimal) {
+    is_resp3() ? write_line('(', decimal) : bulk(decimal);
+  }
   // Writes a text to be shown as it is (spec: Verbatim strings). `format` is "txt" or "mkd"; one
   // that does not have three bytes becomes "txt". RESP2 gets a bulk string.
   void verbatim(std::string_view format, std::string_view text) {
@@ -281,7 +283,7 @@ class Writer {
  private:
   [[nodiscard]] bool is_resp3() const { return protocol_ == Protocol::kResp3; }
   // Writes a one-line reply: the `type` byte, `text` and CRLF. CR and LF in `text` become spaces.
-  void line(char type, std::string_view text) {
+  void write_line(char type, std::string_view text) {
     out_ += type;
     const std::size_t begin = out_.size();
     out_ += text;
@@ -377,8 +379,8 @@ class ReplyParser {
 
   Status parse_element(std::string_view unconsumed);
   Status parse_line(char type, std::string_view text);
-  Status parse_text(Kind kind, std::string_view text) {
-    if (!try_add_size(text.size())) return fail("reply too large");
+  Status add_text_element(Kind kind, std::string_view text) {
+    if (!try_count_string_bytes(text.size())) return fail("reply too large");
     return add_element({.kind = kind, .text = std::string(text)});
   }
   Status parse_integer_reply(std::string_view text);
@@ -388,7 +390,7 @@ class ReplyParser {
     const auto size = parse_integer(text);
     if (type == '$' && size == -1) return add_element({});
     if (!size || *size < (type == '=' ? 4 : 0)) return fail("invalid bulk length");
-    if (!try_add_size(static_cast<std::uint64_t>(*size))) return fail("reply too large");
+    if (!try_count_string_bytes(static_cast<std::uint64_t>(*size))) return fail("reply too large");
     bulk_size_ = static_cast<std::size_t>(*size);
     bulk_type_ = type;
     return Status::kComplete;
@@ -415,9 +417,9 @@ class ReplyParser {
     return Status::kComplete;
   }
   // Adds `size_bytes` to the size of the reply. Returns false if that would exceed the limit.
-  [[nodiscard]] bool try_add_size(std::size_t size_bytes) {
-    if (size_bytes > limits_.max_request_size_bytes - total_size_) return false;
-    total_size_ += size_bytes;
+  [[nodiscard]] bool try_count_string_bytes(std::size_t size_bytes) {
+    if (size_bytes > limits_.max_request_size_bytes - total_string_bytes_) return false;
+    total_string_bytes_ += size_bytes;
     return true;
   }
   Status fail(std::string_view reason) {
@@ -433,7 +435,7 @@ class ReplyParser {
   std::size_t line_scan_offset_ = 0;
   std::optional<std::size_t> bulk_size_;
   char bulk_type_ = 0;
-  std::size_t total_size_ = 0;
+  std::size_t total_string_bytes_ = 0;
   std::size_t total_elements_ = 0;
   // The results of the last parse().
   std::size_t consumed_bytes_ = 0;
@@ -454,11 +456,11 @@ void append_command(std::string& out, std::initializer_list<std::string_view> ar
 // ---- Bodies: lines and numbers, shared by both parsers --------------------------------------
 
 // The largest buffer capacities that RequestParser keeps between requests. It frees larger buffers.
-inline constexpr std::size_t kKeptArguments = 1024;
-inline constexpr std::size_t kKeptInlineSizeBytes = 1024;
-inline constexpr std::string_view kBlanks = " \t\r\n\v\f";
+inline constexpr std::size_t kMaxRetainedArguments = 1024;
+inline constexpr std::size_t kMaxRetainedInlineBytes = 1024;
+inline constexpr std::string_view kWhitespace = " \t\r\n\v\f";
 // The characters that end an unquoted argument of an inline command.
-inline constexpr std::string_view kTokenEnds = " \t\r\n";
+inline constexpr std::string_view kArgumentDelimiters = " \t\r\n";
 
 // Formats a double with the fewest digits that identify it, or as "inf", "-inf" or "nan". It uses
 // an exponent in the same cases as Redis 7.4 does for the score of a sorted set.
@@ -486,18 +488,18 @@ inline constexpr std::string_view kTokenEnds = " \t\r\n";
 }
 
 // The result of searching for the CR LF that ends a line.
-enum class LineEnd : std::uint8_t { kFound, kNotYet, kTooLong, kNoLineFeed };
+enum class CrlfSearchResult : std::uint8_t { kFound, kNotYet, kTooLong, kNoLineFeed };
 
 // Finds the CR LF that ends the line beginning at offset `start`. The search resumes at offset
 // `scanned`, and advances `scanned` to the CR. A line of more than `max_size` bytes is too long
 // even if its end has arrived, so the result does not depend on how the bytes were split.
-[[nodiscard]] inline LineEnd find_crlf(std::string_view bytes, std::size_t start,
-                                       std::size_t max_size, std::size_t& scanned) {
+[[nodiscard]] inline CrlfSearchResult find_crlf(std::string_view bytes, std::size_t start,
+                                                std::size_t max_size, std::size_t& scanned) {
   const std::size_t end = bytes.size() - start <= max_size ? bytes.size() : start + max_size + 1;
   while (scanned < end && bytes[scanned] != '\r') ++scanned;
-  if (scanned - start > max_size) return LineEnd::kTooLong;
-  if (bytes.size() - scanned < 2) return LineEnd::kNotYet;
-  return bytes[scanned + 1] == '\n' ? LineEnd::kFound : LineEnd::kNoLineFeed;
+  if (scanned - start > max_size) return CrlfSearchResult::kTooLong;
+  if (bytes.size() - scanned < 2) return CrlfSearchResult::kNotYet;
+  return bytes[scanned + 1] == '\n' ? CrlfSearchResult::kFound : CrlfSearchResult::kNoLineFeed;
 }
 
 // Returns `byte` in single quotes, for error texts. An unprintable byte is written as \xHH.
@@ -537,15 +539,18 @@ inline Status RequestParser::parse_request(std::string_view request) {
     const Status status = in_header ? parse_bulk_header(request) : parse_bulk_body(request);
     if (status != Status::kComplete) return status;
   }
-  finish_multibulk(request);
+  build_argument_views(request);
   return Status::kComplete;
 }
 
 inline Status RequestParser::parse_argument_count(std::string_view request) {
-  const LineEnd end = find_crlf(request, 0, limits_.max_inline_size_bytes, line_scan_offset_);
-  if (end == LineEnd::kNotYet) return Status::kIncomplete;
-  if (end == LineEnd::kTooLong) return fail("ERR Protocol error: too big mbulk count string");
-  if (end == LineEnd::kNoLineFeed) return fail("ERR Protocol error: invalid multibulk length");
+  const CrlfSearchResult end =
+      find_crlf(request, 0, limits_.max_inline_size_bytes, line_scan_offset_);
+  if (end == CrlfSearchResult::kNotYet) return Status::kIncomplete;
+  if (end == CrlfSearchResult::kTooLong)
+    return fail("ERR Protocol error: too big mbulk count string");
+  if (end == CrlfSearchResult::kNoLineFeed)
+    return fail("ERR Protocol error: invalid multibulk length");
   const auto count = parse_integer(request.substr(1, line_scan_offset_ - 1));
   if (!count || *count > std::numeric_limits<std::int32_t>::max()) {
     return fail("ERR Protocol error: invalid multibulk length");
@@ -565,21 +570,22 @@ inline Status RequestParser::parse_bulk_header(std::string_view request) {
   if (request[position_] != '$') {
     return fail("ERR Protocol error: expected '$', got " + quoted_byte(request[position_]));
   }
-  const LineEnd end =
+  const CrlfSearchResult end =
       find_crlf(request, position_, limits_.max_inline_size_bytes, line_scan_offset_);
-  if (end == LineEnd::kNotYet) return Status::kIncomplete;
-  if (end == LineEnd::kTooLong) return fail("ERR Protocol error: too big bulk count string");
-  if (end == LineEnd::kNoLineFeed) return fail("ERR Protocol error: invalid bulk length");
+  if (end == CrlfSearchResult::kNotYet) return Status::kIncomplete;
+  if (end == CrlfSearchResult::kTooLong)
+    return fail("ERR Protocol error: too big bulk count string");
+  if (end == CrlfSearchResult::kNoLineFeed) return fail("ERR Protocol error: invalid bulk length");
   const auto size = parse_integer(request.substr(position_ + 1, line_scan_offset_ - position_ - 1));
   if (!size || *size < 0) return fail("ERR Protocol error: invalid bulk length");
-  if (!is_trusted_ && *size > kMaxUntrustedSizeBytes) {
+  if (!is_trusted_ && *size > kMaxUntrustedBulkBytes) {
     return fail("ERR Protocol error: unauthenticated bulk length");
   }
-  if (total_size_ + static_cast<std::uint64_t>(*size) > limits_.max_request_size_bytes) {
+  if (total_argument_bytes_ + static_cast<std::uint64_t>(*size) > limits_.max_request_size_bytes) {
     return fail("ERR request too large");
   }
   bulk_size_ = static_cast<std::size_t>(*size);
-  total_size_ += bulk_size_;
+  total_argument_bytes_ += bulk_size_;
   position_ = line_scan_offset_ + 2;
   state_ = ParseState::kBulkBody;
   return Status::kComplete;
@@ -592,7 +598,7 @@ inline Status RequestParser::parse_bulk_body(std::string_view request) {
   const std::string_view line_end = request.substr(std::min(end, request.size()), 2);
   if (line_end.empty() || line_end == "\r") return Status::kIncomplete;
   if (line_end != "\r\n") return fail("ERR Protocol error: expected CRLF after bulk string");
-  arg_extents_.push_back({position_, bulk_size_});
+  arg_ranges_.push_back({position_, bulk_size_});
   position_ = line_scan_offset_ = end + 2;
   --remaining_args_;
   state_ = ParseState::kBulkHeader;
@@ -613,8 +619,8 @@ inline Status RequestParser::parse_inline(std::string_view request) {
     return fail("ERR Protocol error: unbalanced quotes in request");
   }
   if (args_.size() > limits_.max_arguments) return fail("ERR request too large");
-  for (const std::string_view arg : args_) total_size_ += arg.size();
-  if (total_size_ > limits_.max_request_size_bytes) return fail("ERR request too large");
+  for (const std::string_view arg : args_) total_argument_bytes_ += arg.size();
+  if (total_argument_bytes_ > limits_.max_request_size_bytes) return fail("ERR request too large");
   position_ = end + 1;
   return Status::kComplete;
 }
@@ -627,18 +633,18 @@ inline bool RequestParser::split_inline(std::string_view line) {
   unquoted_text_.clear();
   const bool quoted = line.find_first_of("\"'") != std::string_view::npos;
   if (quoted) unquoted_text_.reserve(line.size());
-  std::size_t at = line.find_first_not_of(kBlanks);
+  std::size_t at = line.find_first_not_of(kWhitespace);
   while (at != std::string_view::npos) {
     if (quoted) {
       const std::size_t first = unquoted_text_.size();
       if (!parse_inline_argument(line, at)) return false;
       args_.push_back(std::string_view(unquoted_text_).substr(first));
     } else {
-      const std::size_t end = std::min(line.find_first_of(kTokenEnds, at), line.size());
+      const std::size_t end = std::min(line.find_first_of(kArgumentDelimiters, at), line.size());
       args_.push_back(line.substr(at, end - at));
       at = end;
     }
-    at = line.find_first_not_of(kBlanks, at);
+    at = line.find_first_not_of(kWhitespace, at);
   }
   return true;
 }
@@ -649,7 +655,7 @@ inline bool RequestParser::parse_inline_argument(std::string_view line, std::siz
   char quote = 0;
   for (; at < line.size(); ++at) {
     const char c = line[at];
-    if (quote == 0 && kTokenEnds.find(c) != std::string_view::npos) return true;
+    if (quote == 0 && kArgumentDelimiters.find(c) != std::string_view::npos) return true;
     if (quote == 0 && (c == '"' || c == '\'')) {
       quote = c;
     } else if (quote == 0) {
@@ -658,7 +664,7 @@ inline bool RequestParser::parse_inline_argument(std::string_view line, std::siz
       append_quoted_char(line, at, quote);
     } else {
       ++at;
-      return at == line.size() || kBlanks.find(line[at]) != std::string_view::npos;
+      return at == line.size() || kWhitespace.find(line[at]) != std::string_view::npos;
     }
   }
   return quote == 0;
@@ -691,9 +697,9 @@ inline void RequestParser::append_quoted_char(std::string_view line, std::size_t
 }
 
 inline void RequestParser::free_large_buffers() {
-  if (args_.capacity() > kKeptArguments) std::vector<std::string_view>().swap(args_);
-  if (arg_extents_.capacity() > kKeptArguments) std::vector<Extent>().swap(arg_extents_);
-  if (unquoted_text_.capacity() > kKeptInlineSizeBytes) std::string().swap(unquoted_text_);
+  if (args_.capacity() > kMaxRetainedArguments) std::vector<std::string_view>().swap(args_);
+  if (arg_ranges_.capacity() > kMaxRetainedArguments) std::vector<ByteRange>().swap(arg_ranges_);
+  if (unquoted_text_.capacity() > kMaxRetainedInlineBytes) std::string().swap(unquoted_text_);
 }
 
 // ---- Bodies: Writer -------------------------------------------------------------------------
@@ -705,11 +711,11 @@ inline void Writer::boolean(bool value) {
 
 inline void Writer::double_number(double number) {
   const std::string text = number_text(number);
-  is_resp3() ? line(',', text) : bulk(text);
+  is_resp3() ? write_line(',', text) : bulk(text);
 }
 
 // Writes a scalar completely, or the header of an aggregate.
-inline void write_head(Writer& writer, const Value& value) {
+inline void write_scalar_or_header(Writer& writer, const Value& value) {
   const Kind kind = value.kind;
   const std::size_t count = value.elements.size();
   if (kind == Kind::kSimpleString) return writer.simple_string(value.text);
@@ -733,7 +739,7 @@ inline void write(Writer& writer, const Value& value) {
   if (!value.attributes.empty() && writer.attribute(value.attributes.size() / 2)) {
     for (const Value& attribute : value.attributes) write(writer, attribute);
   }
-  write_head(writer, value);
+  write_scalar_or_header(writer, value);
   for (const Value& element : value.elements) write(writer, element);
 }
 
@@ -759,7 +765,7 @@ inline Status ReplyParser::parse(std::string_view unconsumed) {
   }
   value_ = std::move(open_aggregates_.front().value.elements.front());
   open_aggregates_.clear();
-  total_size_ = total_elements_ = 0;
+  total_string_bytes_ = total_elements_ = 0;
   return Status::kComplete;
 }
 
@@ -771,10 +777,11 @@ inline Status ReplyParser::parse_element(std::string_view unconsumed) {
   if (std::string_view("+-:$*_#,(!=%~>|").find(unconsumed[0]) == std::string_view::npos) {
     return fail("unknown reply type " + quoted_byte(unconsumed[0]));
   }
-  const LineEnd end = find_crlf(unconsumed, 0, limits_.max_inline_size_bytes, line_scan_offset_);
-  if (end == LineEnd::kNotYet) return Status::kIncomplete;
-  if (end == LineEnd::kTooLong) return fail("too big line");
-  if (end == LineEnd::kNoLineFeed) return fail("expected LF after CR");
+  const CrlfSearchResult end =
+      find_crlf(unconsumed, 0, limits_.max_inline_size_bytes, line_scan_offset_);
+  if (end == CrlfSearchResult::kNotYet) return Status::kIncomplete;
+  if (end == CrlfSearchResult::kTooLong) return fail("too big line");
+  if (end == CrlfSearchResult::kNoLineFeed) return fail("expected LF after CR");
   const std::string_view text = unconsumed.substr(1, line_scan_offset_ - 1);
   consumed_bytes_ += line_scan_offset_ + 2;
   line_scan_offset_ = 0;
@@ -782,7 +789,7 @@ inline Status ReplyParser::parse_element(std::string_view unconsumed) {
 }
 
 inline Status ReplyParser::parse_line(char type, std::string_view text) {
-  if (type == '+' || type == '-') return parse_text(static_cast<Kind>(type), text);
+  if (type == '+' || type == '-') return add_text_element(static_cast<Kind>(type), text);
   if (type == '$' || type == '!' || type == '=') return parse_bulk_header(type, text);
   if (type == ':') return parse_integer_reply(text);
   if (type == '_') return text.empty() ? add_element({}) : fail("invalid null");
@@ -790,23 +797,23 @@ inline Status ReplyParser::parse_line(char type, std::string_view text) {
   if (type == '#' && text == "f") return add_element({.kind = Kind::kBoolean, .integer = 0});
   if (type == '#') return fail("invalid boolean");
   if (type == ',') return parse_double(text);
-  if (type == '(') return parse_text(Kind::kBigNumber, text);  // scripts may return any text
+  if (type == '(') return add_text_element(Kind::kBigNumber, text);  // scripts may return any text
   return open_aggregate(type, text);
 }
 
 // Returns `number` without its optional leading plus sign (spec: Integers; Doubles).
-[[nodiscard]] inline std::string_view without_plus(std::string_view number) {
+[[nodiscard]] inline std::string_view strip_plus_sign(std::string_view number) {
   return number.substr(number.starts_with('+') && !number.starts_with("+-") ? 1 : 0);
 }
 
 inline Status ReplyParser::parse_integer_reply(std::string_view text) {
-  const auto number = parse_integer(without_plus(text));
+  const auto number = parse_integer(strip_plus_sign(text));
   if (!number) return fail("invalid integer");
   return add_element({.kind = Kind::kInteger, .integer = *number});
 }
 
 inline Status ReplyParser::parse_double(std::string_view text) {
-  const std::string_view digits = without_plus(text);
+  const std::string_view digits = strip_plus_sign(text);
 #ifdef __cpp_lib_to_chars
   double number = 0;
   const char* const end = digits.data() + digits.size();

@@ -26,7 +26,7 @@ namespace seshat {
 class Server {
  public:
   // A callback that receives the RESP replies to the requests of execute().
-  using Answer = std::function<void(std::string replies)>;
+  using ReplyCallback = std::function<void(std::string replies)>;
 
   virtual ~Server() = default;
 
@@ -38,7 +38,7 @@ class Server {
   // ---- For programs that embed the server
   // Executes `requests` (RESP), and calls `answer` with the replies on the event loop. If the
   // server ends first, `answer` is destroyed without being called.
-  virtual void execute(std::string requests, Answer answer) = 0;
+  virtual void execute(std::string requests, ReplyCallback answer) = 0;
   // Shuts the server down as SIGTERM does, so that run() returns.
   virtual void stop() = 0;
 };

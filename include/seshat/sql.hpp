@@ -35,14 +35,14 @@ class SqlServer {
   struct Environment {
     const Config& config;
     sql::Group& group;
-    sql::Keys& keys;
+    sql::RedisBridge& keys;
     std::shared_ptr<const tls::Context> tls;  // may be null if sql.tls is "no"
   };
 
   virtual ~SqlServer() = default;
   // Executes SESHAT.SQL with the arguments `words`. `done` gets the reply in RESP3, on any thread.
-  virtual void administer(std::vector<std::string> words,
-                          std::function<void(std::string)> done) = 0;
+  virtual void run_admin_command(std::vector<std::string> words,
+                                 std::function<void(std::string)> done) = 0;
   [[nodiscard]] virtual sql::Metrics metrics() const = 0;
   // Prepares for shutdown: if this node runs the PostgreSQL primary, hands that role to another
   // node. Call it repeatedly until it returns true, which takes at most 25 seconds.

@@ -54,7 +54,7 @@
 // Needs:    librocksdb.
 //
 //   auto store = seshat::Store::open({.data_dir = "data", .node_id = {1}, .groups = {{0}, {1}}});
-//   if (!store) return report(store.error());
+//   if (!store) return dispatch(store.error());
 //   auto restored = (*store)->restore(seshat::kFirstDataGroup, machine);
 //   (*store)->start(events);
 //   (*store)->append(seshat::kFirstDataGroup, write);     // later: events.on_synced(group, id)
@@ -140,31 +140,31 @@ class Store final : public Storage {
   void set_founded(Origin origin, std::uint32_t shards) override {
     identity_.origin = std::move(origin);
     identity_.shards = shards;
-    queue_.add(identity_);
+    work_queue_.add(identity_);
   }
   // Queues a write of the cluster's id, which is durable no later than the next log write.
   void set_cluster_id(std::string cluster_id) override {
     identity_.cluster_id = std::move(cluster_id);
-    queue_.add(identity_);
+    work_queue_.add(identity_);
   }
   // Queues a durable record that this node was removed from its cluster.
   void set_removed() override {
     identity_.removed = true;
-    database_.dir().mark_removed();
-    queue_.add(identity_);
+    database_.data_dir().create_removed_marker();
+    work_queue_.add(identity_);
   }
   // Queues a durable record of the shards that this node will take over as their only voter, after
   // `seshat recover --shards`.
   void set_shards_to_recover(std::vector<GroupId> shards) override {
     identity_.recovers = std::move(shards);
-    queue_.add(identity_);
+    work_queue_.add(identity_);
   }
   // Sets whether unreadable data fails the whole store, instead of only the read that finds it.
   void set_ends_on_damage(bool ends) override { fails_on_corruption_ = ends; }
   // Marks the data directory as unusable, so that open() fails from now on. Blocks on the disk.
   // Returns `why` with advice for the operator, and with the error if marking failed.
   [[nodiscard]] std::string reject_data(const std::string& why) override {
-    return database_.reject(why);
+    return database_.mark_data_dir_unusable(why);
   }
   // Opens or creates the `groups` that are not open yet. Blocks on the disk; any thread may call
   // it. Returns an Error if a group can't be created or loaded, or if the store is stopping.
@@ -172,16 +172,18 @@ class Store final : public Storage {
   // Restores `machine`, which applies the group's entries from now on. Call it once per group.
   // Returns Raft's persistent state (Figure 2), or an Error if it is unreadable or inconsistent.
   [[nodiscard]] Result<raft::Restored> restore(GroupId id, StateMachine& machine) override {
-    return find(id).restore(machine, kRestoredTailSizeBytes);
+    return group_by_id(id).restore(machine, kPreloadedLogTailBytes);
   }
   // Starts the store's threads. They report to `events`, which must live until stop() returns.
   void start(StoreEvents& events) override;
   // Returns the group's applied data. Lookups return kNotInMemory instead of waiting for the disk.
   // Any thread may call it.
-  [[nodiscard]] const OrderedMap& cached(GroupId group) const override { return find(group).data; }
+  [[nodiscard]] const OrderedMap& cached(GroupId group) const override {
+    return group_by_id(group).data;
+  }
   // Runs `work` with the group's applied data, on a thread that may wait for the disk. `how` says
   // which consistency the read needs. If the store can't provide it, all lookups of `work` fail.
-  void read_from_disk(GroupId group, DiskRead how,
+  void read_from_disk(GroupId group, DiskReadKind how,
                       std::function<void(const OrderedMap&)> work) override;
   // Calls `done` on a pool thread with an immutable view of the group's applied data, or with
   // nullptr if the store has failed. Destroy the view before the store.
@@ -191,15 +193,15 @@ class Store final : public Storage {
   void compact(const CompactCallback& done) override;
   // Returns the store's counters, timings and sizes. Any thread may call it.
   [[nodiscard]] StoreStats stats() const override {
-    StoreStats stats = counters_.read();
-    stats.free_disk_bytes = database_.space().free_bytes();
-    const std::uint64_t since_ms = oldest_unsynced_write_ms_;
+    StoreStats stats = counters_.current_stats();
+    stats.free_disk_bytes = database_.disk_space().free_bytes();
+    const std::uint64_t since_ms = unsynced_since_ms_;
     if (since_ms != 0) stats.unsynced_age_ms = BootClock().now_ms() - since_ms;
     return stats;
   }
   // Returns the approximate size of the group's applied data.
   [[nodiscard]] std::uint64_t size_bytes(GroupId group) const override {
-    return find(group).size_bytes;
+    return group_by_id(group).size_bytes;
   }
 
   // ---- LogStore and Applier (cluster/replica_io.hpp)
@@ -207,21 +209,21 @@ class Store final : public Storage {
   // Queues a write of log entries, term and vote (Raft paper, Figure 2). Calls on_synced() once the
   // write is durable. The writes of a group keep their order.
   void append(GroupId id, raft::Write write) override {
-    queue_.add(LogWrite{&find(id), std::move(write)});
+    work_queue_.add(LogWrite{&group_by_id(id), std::move(write)});
   }
   // Delays queued log writes while `holds` is true, so that the writes of all groups share a sync.
-  void hold_appends(bool holds) override { queue_.hold_writes(holds); }
+  void hold_appends(bool holds) override { work_queue_.set_writes_deferred(holds); }
   // Queues a read of log entries that Raft no longer has in memory. The store passes them to
   // on_fetched().
   void fetch(GroupId id, raft::Fetch fetch) override;
   // Queues committed entries for the state machine (§5.3). on_applied follows, perhaps only for a
   // prefix of them. `awaited` says which ones need a reply. Aborts if restore() was not called.
   void apply(GroupId id, std::vector<raft::Entry> entries, AwaitedEntries awaited) override {
-    Group& group = find(id);
+    Group& group = group_by_id(id);
     raft::require(group.machine != nullptr, "apply() was called before restore()");
-    group.applier.post(
+    group.apply_thread.post(
         [this, &group, entries = std::move(entries), awaited = std::move(awaited)]() mutable {
-          if (!failed()) apply_to_machine(group, std::move(entries), awaited);
+          if (!has_failed()) apply_to_state_machine(group, std::move(entries), awaited);
         });
   }
   // Applies all `entries` on the calling thread, and returns their outcomes. Returns nullopt and
@@ -234,47 +236,55 @@ class Store final : public Storage {
 
   // Queues a log compaction (§7), which deletes the applied entries up to and including `to` once
   // their changes are in RocksDB. on_log_cut reports the completion.
-  void cut_log(GroupId id, Index to) override { queue_.add(Cut{&find(id), to}); }
+  void cut_log(GroupId id, Index to) override {
+    work_queue_.add(LogCompaction{&group_by_id(id), to});
+  }
   // Requests an early write of the group's applied changes, so that its log can be compacted.
-  void write_soon(GroupId group) override { writer_.request_write(find(group)); }
+  void write_soon(GroupId group) override { writer_.request_write(group_by_id(group)); }
   // Returns the index range of the group's log, and its approximate size in bytes.
-  [[nodiscard]] LogStats log_stats(GroupId group) const override { return find(group).log_stats(); }
+  [[nodiscard]] LogStats log_stats(GroupId group) const override {
+    return group_by_id(group).log_stats();
+  }
   // Returns the index to pass to cut_log() so that about `keep_size_bytes` of the log remain.
   [[nodiscard]] Index cut_point(GroupId group, std::uint64_t keep_size_bytes) const override {
-    return find(group).log.cut_point(keep_size_bytes);
+    return group_by_id(group).log.last_index_to_compact(keep_size_bytes);
   }
   // Returns the approximate size in bytes of the log entries up to and including `last`.
   [[nodiscard]] std::uint64_t log_size_until(GroupId group, Index last) const override {
-    return find(group).log.size_until(last);
+    return group_by_id(group).log.bytes_through_index(last);
   }
   // Returns whether less than limits.min_free_disk_mb is free. Any thread may call it.
-  [[nodiscard]] bool disk_low() const override { return database_.space().is_low(); }
+  [[nodiscard]] bool disk_low() const override { return database_.disk_space().is_below_reserve(); }
   // Returns whether less than twice limits.min_free_disk_mb is free.
-  [[nodiscard]] bool disk_nearly_low() const override { return database_.space().is_nearly_low(); }
+  [[nodiscard]] bool disk_nearly_low() const override {
+    return database_.disk_space().is_below_twice_reserve();
+  }
   // Builds a snapshot of the group's applied data and `membership` (§7), replacing the previous
   // snapshot. Calls `done` on another thread with the snapshot's metadata, or with an Error.
   void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) override;
   // Returns the metadata of the group's newest snapshot on disk, or nullopt if there is none.
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override {
-    return snapshots_->newest(group);
+    return snapshots_->newest_metadata(group);
   }
   // Opens the snapshot that ends at `index`. Calls `done` on a pool thread with a reader, or with
   // an Error if the snapshot is gone or unreadable.
   void open_snapshot(GroupId group, Index index, OpenCallback done) override {
-    pool_.post(
-        [this, group, index, done = std::move(done)] { done(snapshots_->read(group, index)); });
+    io_pool_.post([this, group, index, done = std::move(done)] {
+      done(snapshots_->open_reader(group, index));
+    });
   }
   // Removes the snapshot that ends at `index`. Its files are deleted after the last reader ends.
   void remove_snapshot(GroupId group, Index index) override {
     // The snapshot's destructor blocks on the disk, so it runs on another thread.
-    slow_pool_.post([snapshot = snapshots_->take(group, index)]() mutable { snapshot.reset(); });
+    background_pool_.post(
+        [snapshot = snapshots_->unregister_snapshot(group, index)]() mutable { snapshot.reset(); });
   }
   // Prepares to receive a snapshot (Figure 13). Calls `done` on a pool thread with a writer for its
   // data, or with an Error.
   void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) override {
-    pool_.post([this, metadata = std::move(metadata), done = std::move(done)] {
-      done(snapshots_->receive(metadata, database_.families_of(metadata.group).rows_options,
-                               database_.space()));
+    io_pool_.post([this, metadata = std::move(metadata), done = std::move(done)] {
+      done(snapshots_->create_writer(metadata, database_.families_of(metadata.group).rows_options,
+                                     database_.disk_space()));
     });
   }
   // Queues the replacement of the group's data and log by `snapshot` (Raft paper, Figure 13). The
@@ -283,219 +293,227 @@ class Store final : public Storage {
   void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) override;
   // Deletes a received snapshot that will not be installed, on a pool thread.
   void discard_snapshot(std::shared_ptr<SnapshotWriter> snapshot) override {
-    pool_.post([snapshot = std::move(snapshot)]() mutable { snapshot.reset(); });
+    io_pool_.post([snapshot = std::move(snapshot)]() mutable { snapshot.reset(); });
   }
 
  private:
   using SteadyClock = std::chrono::steady_clock;
 
   // restore() loads this many bytes of already applied entries into memory, for lagging followers.
-  static constexpr std::size_t kRestoredTailSizeBytes = 4 << 20;
-  static constexpr std::size_t kPoolThreads = 2;
+  static constexpr std::size_t kPreloadedLogTailBytes = 4 << 20;
+  static constexpr std::size_t kIoPoolThreads = 2;
   // How many shards may apply entries at once. The limit bounds memory use, because each shard may
   // run a script that takes an eighth of the node's memory.
   static constexpr std::size_t kMaxApplyingShards = 4;
   static constexpr std::chrono::seconds kHousekeepingInterval{1};
   // The minimum time between writes of the durable mark, a file that records how much was synced.
-  static constexpr std::chrono::milliseconds kDurableMarkInterval{20};
+  static constexpr std::chrono::milliseconds kSequenceFileWriteInterval{20};
 
   using Group = StoreGroup;
   using LogWrite = StoreQueue::LogWrite;
-  using Install = StoreQueue::Install;
-  using Cut = StoreQueue::Cut;
-  using Round = StoreQueue::Round;
+  using SnapshotInstall = StoreQueue::SnapshotInstall;
+  using LogCompaction = StoreQueue::LogCompaction;
+  using WorkBatch = StoreQueue::WorkBatch;
 
   explicit Store(StoreOptions options) : database_(std::move(options)) {}
 
   // The storage thread
   void run_storage_thread() {
     name_this_thread("seshat-storage");
-    Round round;
-    while (queue_.take(round, next_wakeup_at_)) {
+    WorkBatch round;
+    while (work_queue_.wait_and_take_batch(round, next_wakeup_at_)) {
       next_wakeup_at_ = SteadyClock::now() + StoreWriter::kIdleWakeInterval;
-      if (!failed()) process_queued_work(round);  // a failed store discards its work
+      if (!has_failed()) process_queued_work(round);  // a failed store discards its work
     }
-    if (!failed()) advance_durable_mark(pending_durable_mark_);
-    if (!failed() && !waiting_compactions_.empty()) finish_compactions_at_shutdown();
+    if (!has_failed()) record_synced_sequence(unrecorded_synced_sequence_);
+    if (!has_failed() && !pending_log_compactions_.empty()) compact_logs_at_shutdown();
   }
-  void process_queued_work(Round& round);
-  [[nodiscard]] bool write_log(Round& round);
+  void process_queued_work(WorkBatch& round);
+  [[nodiscard]] bool write_log(WorkBatch& round);
   // Marks the store as failed after a write error. Waits for a running sync first, so that a sync
   // failure that caused the write error is reported instead.
   void fail_after_write_error(const std::string& what) {
-    const std::lock_guard after_the_sync(sync_call_mutex_);
-    fail(what);
+    const std::lock_guard after_the_sync(wal_sync_mutex_);
+    report_fatal_error(what);
   }
   // Adds the log compactions in `round` to `batch`. Deleting the entries is safe: their effects on
   // the data were already written to RocksDB, and syncing `batch` makes those writes durable, too.
-  [[nodiscard]] Result<void> add_log_compactions(Round& round, rocksdb::WriteBatch& batch) {
-    for (Cut& cut : round.cuts) {
+  [[nodiscard]] Result<void> add_log_compactions(WorkBatch& round, rocksdb::WriteBatch& batch) {
+    for (LogCompaction& cut : round.log_compactions) {
       Group& group = *cut.group;
-      const Result<bool> was_cut = group.log.cut(cut.to, batch);
+      const Result<bool> was_cut = group.log.compact_through(cut.last_index, batch);
       if (!was_cut)
         return Error{"group " + std::to_string(group.id.value) + ": " + was_cut.error().text};
-      cut.to = group.log.first_index() - 1;
+      cut.last_index = group.log.first_index() - 1;
     }
     return {};
   }
   // Completes the pending log compactions at shutdown. First writes all applied changes to RocksDB,
   // because log entries can be deleted only after that.
-  void finish_compactions_at_shutdown() {
+  void compact_logs_at_shutdown() {
     for (Group& group : groups_) {
-      writer_.finish(group);
-      const rocksdb::Status status = writer_.write_now(database_, group);
+      writer_.wait_for_running_write(group);
+      const rocksdb::Status status = writer_.write_on_this_thread(database_, group);
       if (!status.ok())
         return fail_after_write_error("applied changes could not be written: " + status.ToString());
     }
-    Round round;
-    round.cuts = take_ready_compactions({});
-    if (write_log(round)) advance_durable_mark(sync(round));
+    WorkBatch round;
+    round.log_compactions = take_ready_log_compactions({});
+    if (write_log(round)) record_synced_sequence(sync_and_report(round));
   }
   // Adds `new_cuts` to the waiting log compactions. Removes and returns the compactions that may
   // run now, because the changes of their entries are in RocksDB.
-  [[nodiscard]] std::vector<Cut> take_ready_compactions(std::vector<Cut> new_cuts) {
-    for (Cut& cut : new_cuts) {
-      cut.to = std::min(cut.to, Index{cut.group->applied});
-      waiting_compactions_.push_back(cut);
+  [[nodiscard]] std::vector<LogCompaction> take_ready_log_compactions(
+      std::vector<LogCompaction> new_cuts) {
+    for (LogCompaction& cut : new_cuts) {
+      cut.last_index = std::min(cut.last_index, Index{cut.group->applied_index});
+      pending_log_compactions_.push_back(cut);
     }
-    const auto waits = [](const Cut& cut) { return cut.to > Index{cut.group->written}; };
-    const auto ready =
-        std::stable_partition(waiting_compactions_.begin(), waiting_compactions_.end(), waits);
-    std::vector<Cut> cuts(ready, waiting_compactions_.end());
-    waiting_compactions_.erase(ready, waiting_compactions_.end());
+    const auto waits = [](const LogCompaction& cut) {
+      return cut.last_index > Index{cut.group->written_index};
+    };
+    const auto ready = std::stable_partition(pending_log_compactions_.begin(),
+                                             pending_log_compactions_.end(), waits);
+    std::vector<LogCompaction> cuts(ready, pending_log_compactions_.end());
+    pending_log_compactions_.erase(ready, pending_log_compactions_.end());
     return cuts;
   }
   // Replaces a group's data by a received snapshot.
-  void install(Install& work);
+  void switch_to_snapshot(SnapshotInstall& work);
 
   // The applier thread of a group
 
   // Applies entries and reports their outcomes. After the report, the event loop may apply the next
   // entries at once, so this thread must no longer use the state machine or its write batch.
-  void apply_to_machine(Group& group, std::vector<raft::Entry> entries,
-                        const AwaitedEntries& awaited) {
+  void apply_to_state_machine(Group& group, std::vector<raft::Entry> entries,
+                              const AwaitedEntries& awaited) {
     std::unique_lock apply_permit(concurrent_apply_limit_, std::defer_lock);
     if (group.kind == GroupKind::kData) apply_permit.lock();
     const Stopwatch watch;
     Result<std::vector<Outcome>> outcomes = group.apply_from_disk(
-        entries, awaited, reader_pool_, [&] { return writer_.write_out(group); });
+        entries, awaited, key_lookup_pool_, [&] { return writer_.write_changes_and_wait(group); });
     apply_permit = {};
     // The changes exist in 3 copies: in the batch, the write buffer and the row cache.
-    cache_limits_.make_room_for_write(group.changed_bytes, 3);
+    cache_resizer_.make_room_for_write(group.changed_bytes, 3);
     const auto delay = StoreCompactor::apply_delay_for(group, group.changed_bytes);
-    if (!outcomes) return fail(outcomes.error().text);
-    record_apply(group, watch);
+    if (!outcomes) return report_fatal_error(outcomes.error().text);
+    on_batch_applied(group, watch);
     const Index last = entries[outcomes->size() - 1].index;
     entries.clear();  // frees the entries' memory before this thread waits
-    reports_.report(
+    event_dispatcher_.dispatch(
         [&](StoreEvents& events) { events.on_applied(group.id, last, std::move(*outcomes)); });
-    reports_.end_batch(false);
-    writer_.wait_for_room(database_, group);
+    event_dispatcher_.end_event_batch(false);
+    writer_.wait_for_buffer_space(database_, group);
     counters_.update(
         [&](StoreStats& stats) { stats.apply_delay_us += std::uint64_t(delay.count()); });
     std::this_thread::sleep_for(delay);
   }
   // Records how long a batch of entries took to apply, and tells the writer about the new changes.
-  void record_apply(Group& group, const Stopwatch& watch) {
+  void on_batch_applied(Group& group, const Stopwatch& watch) {
     counters_.update([&](StoreStats& stats) { stats.apply_times.add(watch.elapsed_us()); });
-    writer_.note_applied(group);
+    writer_.on_entries_applied(group);
   }
 
   // Syncing, mainly on the storage thread (log writes) and the housekeeping thread (applied data)
 
   // Syncs RocksDB's WAL and reports the writes in `round` as durable. Returns the RocksDB sequence
   // number up to which everything is durable, or 0 if the sync failed.
-  [[nodiscard]] std::uint64_t sync(const Round& round);
+  [[nodiscard]] std::uint64_t sync_and_report(const WorkBatch& round);
   // Writes `sequence` to the durable mark: a file that records how far RocksDB is synced, so that
   // the next start can detect lost data. The mark may safely lag, so on_synced need not wait for
   // this write.
-  void advance_durable_mark(std::uint64_t sequence) {
+  void record_synced_sequence(std::uint64_t sequence) {
     if (sequence == 0) return;
-    const std::lock_guard one_at_a_time(sync_call_mutex_);
-    if (Result<void> advanced = database_.mark().advance(sequence); !advanced) {
-      fail(advanced.error().text);
+    const std::lock_guard one_at_a_time(wal_sync_mutex_);
+    if (Result<void> advanced = database_.synced_sequence_file().advance(sequence); !advanced) {
+      report_fatal_error(advanced.error().text);
     }
   }
   [[nodiscard]] bool sync_wal() {
-    const std::lock_guard one_at_a_time(sync_call_mutex_);
+    const std::lock_guard one_at_a_time(wal_sync_mutex_);
     return sync_wal_locked();
   }
-  // Syncs RocksDB's WAL, and returns whether that succeeded. The caller holds sync_call_mutex_.
+  // Syncs RocksDB's WAL, and returns whether that succeeded. The caller holds wal_sync_mutex_.
   [[nodiscard]] bool sync_wal_locked() {
-    if (failed()) return false;  // a failed sync is never repeated
+    if (has_failed()) return false;  // a failed sync is never repeated
     const Stopwatch watch;
     const rocksdb::Status status = db().SyncWAL();
     if (status.ok()) {
       counters_.update([&](StoreStats& stats) { stats.sync_times.add(watch.elapsed_us()); });
     } else {
-      fail("the log could not be synced: " + status.ToString());
+      report_fatal_error("the log could not be synced: " + status.ToString());
     }
     return status.ok();
   }
   // Reports that a log compaction is durable, and queues the freeing of its disk space.
-  void finish_log_compaction(const Cut& cut) {
-    const Index first = cut.to + 1;
-    cut.group->log.on_cut_durable(first);
-    counters_.count(&StoreStats::log_cuts);
-    reports_.report([&](StoreEvents& events) { events.on_log_cut(cut.group->id, first); });
+  void finish_log_compaction(const LogCompaction& cut) {
+    const Index first = cut.last_index + 1;
+    cut.group->log.on_compaction_durable(first);
+    counters_.increment(&StoreStats::log_compactions);
+    event_dispatcher_.dispatch(
+        [&](StoreEvents& events) { events.on_log_cut(cut.group->id, first); });
     queue_log_space_reclaim(*cut.group);
   }
   // Queues a job that frees the disk space of compacted log entries. At most one job per group is
   // queued, so that these jobs do not hold up snapshot builds on the same thread.
   void queue_log_space_reclaim(Group& group) {
     if (group.is_log_reclaim_queued.exchange(true)) return;
-    slow_pool_.post([this, &group] {
+    background_pool_.post([this, &group] {
       group.is_log_reclaim_queued = false;
-      if (failed() || is_stopping_) return;
-      counters_.count(&StoreStats::log_reclaim_passes);
-      group.reclaim_log();
+      if (has_failed() || is_stopping_) return;
+      counters_.increment(&StoreStats::log_reclaim_passes);
+      group.reclaim_log_space();
     });
   }
 
   // The housekeeping thread
   void run_housekeeping() {
-    if (!failed() && has_unsynced_data_) advance_durable_mark(sync({}));
-    if (!failed()) sync_durable_mark();
-    if (!failed()) housekeeping_.update_dead_databases();
-    if (!failed()) housekeeping_.free_when_idle(counters_.read());
+    if (!has_failed() && has_unsynced_data_) record_synced_sequence(sync_and_report({}));
+    if (!has_failed()) sync_sequence_file();
+    if (!has_failed()) housekeeping_.update_dead_databases();
+    if (!has_failed()) housekeeping_.reclaim_space_if_idle(counters_.current_stats());
     stats_meter_->measure();
-    cache_limits_.adapt_to_memory_use();
+    cache_resizer_.adapt_to_memory_use();
   }
   // Queues background work that is skipped if the store fails or stops first.
   void post_unless_stopping(std::function<void()> work) {
-    slow_pool_.post([this, work = std::move(work)] {
-      if (!failed() && !is_stopping_) work();
+    background_pool_.post([this, work = std::move(work)] {
+      if (!has_failed() && !is_stopping_) work();
     });
   }
   // Syncs the file that records up to which sequence number RocksDB's data is durable.
-  void sync_durable_mark() {
-    const std::lock_guard one_at_a_time(sync_call_mutex_);
-    if (Result<void> synced = database_.mark().sync(); !synced) fail(synced.error().text);
+  void sync_sequence_file() {
+    const std::lock_guard one_at_a_time(wal_sync_mutex_);
+    if (Result<void> synced = database_.synced_sequence_file().sync(); !synced)
+      report_fatal_error(synced.error().text);
   }
 
-  [[nodiscard]] Group& find(GroupId id) const {
+  [[nodiscard]] Group& group_by_id(GroupId id) const {
     Group* group = groups_.find(id);
     raft::require(group != nullptr, "the store has not opened this group");
     return *group;
   }
   // Reports a fatal storage error, and cancels all waits for the writer thread.
-  void fail(const std::string& what) {
-    if (reports_.fail(what + " (" + database_.path() + ")")) writer_.cancel_waits();
+  void report_fatal_error(const std::string& what) {
+    if (event_dispatcher_.report_first_failure(what + " (" + database_.path() + ")"))
+      writer_.cancel_waits();
   }
-  [[nodiscard]] bool failed() const { return reports_.failed(); }
+  [[nodiscard]] bool has_failed() const { return event_dispatcher_.has_failed(); }
   // Writes all applied changes to RocksDB's tables at shutdown. Errors are ignored, because the
   // next start can recover from the log.
-  void flush() {
+  void flush_at_shutdown() {
     rocksdb::Status status;
     for (Group& group : groups_) {
-      if (status.ok()) status = writer_.write_now(database_, group);
+      if (status.ok()) status = writer_.write_on_this_thread(database_, group);
     }
-    std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps column families alive
+    std::vector<std::shared_ptr<const DataGeneration>> generations;  // keeps column families alive
     if (status.ok())
-      status = db().Flush(rocksdb::FlushOptions(), all_families(database_, groups_, generations));
+      status =
+          db().Flush(rocksdb::FlushOptions(), all_column_families(database_, groups_, generations));
     const std::uint64_t sequence = db().GetLatestSequenceNumber();
     if (status.ok()) status = db().SyncWAL();
-    if (status.ok() && database_.mark().advance(sequence)) (void)bool(database_.mark().sync());
+    if (status.ok() && database_.synced_sequence_file().advance(sequence))
+      (void)bool(database_.synced_sequence_file().sync());
   }
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
 
@@ -509,15 +527,15 @@ class Store final : public Storage {
   std::atomic<bool> fails_on_corruption_{true};
 
   std::mutex open_groups_mutex_;  // held while groups are added
-  StoreQueue queue_;
+  StoreQueue work_queue_;
 
   // Used by the storage thread
   // Log compactions that wait until RocksDB has the applied changes.
-  std::vector<Cut> waiting_compactions_;
+  std::vector<LogCompaction> pending_log_compactions_;
   SteadyClock::time_point next_wakeup_at_ = SteadyClock::now() + StoreWriter::kIdleWakeInterval;
   // The synced RocksDB sequence number that is not yet recorded in the durable mark file, or 0.
-  std::uint64_t pending_durable_mark_ = 0;
-  SteadyClock::time_point next_durable_mark_at_;
+  std::uint64_t unrecorded_synced_sequence_ = 0;
+  SteadyClock::time_point next_sequence_write_at_;
 
   // Used by the housekeeping thread
   StoreHousekeeping housekeeping_{database_, groups_, [this](std::function<void()> work) {
@@ -527,27 +545,27 @@ class Store final : public Storage {
   std::atomic<bool> has_unsynced_data_{false};  // asks the housekeeping thread to sync the WAL
 
   // Held from the start of a WAL sync until it is reported. Also guards the durable mark file.
-  std::mutex sync_call_mutex_;
+  std::mutex wal_sync_mutex_;
 
-  StoreReports reports_;                  // delivers events to the owner's StoreEvents
-  std::atomic<bool> is_stopping_{false};  // long-running work should end early
+  StoreEventDispatcher event_dispatcher_;  // delivers events to the owner's StoreEvents
+  std::atomic<bool> is_stopping_{false};   // long-running work should end early
 
   StoreCounters counters_;
   // When the oldest log write that is not durable yet began, by BootClock; 0: there is none.
-  std::atomic<std::uint64_t> oldest_unsynced_write_ms_{0};
-  std::optional<StoreMeter> stats_meter_;  // measures disk and memory use; set by open()
-  CacheLimits cache_limits_{database_, groups_};
+  std::atomic<std::uint64_t> unsynced_since_ms_{0};
+  std::optional<StoreUsageMeter> stats_meter_;  // measures disk and memory use; set by open()
+  CacheResizer cache_resizer_{database_, groups_};
 
   std::thread storage_thread_;
   PeriodicThread housekeeping_thread_;
   StoreWriter writer_;
   StoreCompactor compactor_{database_, groups_, [this] { return snapshots_->has_checkpoint(); }};
-  WorkPool pool_;  // threads for log fetches, long reads and snapshot transfers
+  ThreadPool io_pool_;  // threads for log fetches, long reads and snapshot transfers
   // Threads for short key lookups that need the disk.
-  WorkPool reader_pool_;
+  ThreadPool key_lookup_pool_;
   // Limits how many shards apply log entries at the same time.
-  WorkLimit concurrent_apply_limit_{kMaxApplyingShards};
-  WorkPool slow_pool_;  // one thread for long work without a deadline
+  ConcurrencyLimit concurrent_apply_limit_{kMaxApplyingShards};
+  ThreadPool background_pool_;  // one thread for long work without a deadline
 };
 
 // =================================================================================================
@@ -560,7 +578,8 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
   std::unique_ptr<Store> new_store(new Store(std::move(options)));
   Store& store = *new_store;
   StoreDatabase& database = store.database_;
-  Result<void> opened = database.open([&store](const std::string& what) { store.fail(what); });
+  Result<void> opened =
+      database.open([&store](const std::string& what) { store.report_fatal_error(what); });
   if (!opened) return opened.error();
   store.identity_ = database.identity();
   store.fails_on_corruption_ = database.options().ends_on_damage;
@@ -570,8 +589,8 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
     opened = store.open_groups({{.id = id, .kind = kind}});
     if (!opened) return opened.error();
   }
-  store.snapshots_ =
-      std::make_unique<SnapshotDirectory>(*database.options().env, database.dir().snapshots());
+  store.snapshots_ = std::make_unique<SnapshotDirectory>(*database.options().env,
+                                                         database.data_dir().snapshots_path());
   if (Result<void> listed = store.snapshots_->open(); !listed) return listed.error();
   store.stats_meter_.emplace(database, store.groups_, store.counters_);
   store.stats_meter_->measure();
@@ -584,32 +603,34 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
   std::vector<GroupId> missing;
   std::size_t shards = 0;
   for (const GroupInfo& group : groups) {
-    if (!database_.has(group.id)) missing.push_back(group.id);
+    if (!database_.has_group(group.id)) missing.push_back(group.id);
     if (group.has_keys()) ++shards;
   }
   const StoreOptions& options = database_.options();
   if (shards != 0) database_.set_shard_count(shards);
-  writer_.set_limit_bytes(std::min(
-      options.write_buffer_size_bytes / 4,
-      StoreWriter::limit_for_memory(options.write_behind_size_bytes / database_.shard_count())));
+  writer_.set_write_threshold_bytes(
+      std::min(options.write_buffer_size_bytes / 4,
+               StoreWriter::write_threshold_for_memory(options.write_behind_size_bytes /
+                                                       database_.shard_count())));
   if (!missing.empty()) {
-    const std::lock_guard no_sync(sync_call_mutex_);
-    if (Result<void> marked = database_.mark().exclude_releases_without_shards(); !marked)
+    const std::lock_guard no_sync(wal_sync_mutex_);
+    if (Result<void> marked = database_.synced_sequence_file().upgrade_to_sharded_format(); !marked)
       return marked;
     if (Result<void> created = database_.create_groups(missing); !created) return created;
   }
   for (const GroupInfo& info : groups) {
     if (Group* open = groups_.find(info.id)) {
-      open->share_memory(info);
+      open->resize_row_cache(info);
       continue;
     }
     auto group = std::make_unique<Group>(
         info, database_, [this, id = info.id](const rocksdb::Status& status) {
           if (fails_on_corruption_)
-            fail("group " + std::to_string(id.value) + " could not be read: " + status.ToString());
+            report_fatal_error("group " + std::to_string(id.value) +
+                               " could not be read: " + status.ToString());
         });
-    if (Result<void> loaded = group->load(); !loaded) return loaded;
-    if (reports_.has_started()) group->applier.start(1, "seshat-apply");
+    if (Result<void> loaded = group->load_log(); !loaded) return loaded;
+    if (event_dispatcher_.has_started()) group->apply_thread.start(1, "seshat-apply");
     groups_.add(std::move(group));
   }
   return {};
@@ -625,35 +646,35 @@ Result<std::unique_ptr<Storage>> open_storage(const Config& config) {
 // ---- Starting and stopping ----------------------------------------------------------------------
 
 inline void Store::start(StoreEvents& events) {
-  reports_.start(events);
+  event_dispatcher_.start(events);
   writer_.start(
       {database_.options().write_behind_ms},
-      {[this] { queue_.wake_storage(); },
+      {[this] { work_queue_.wake_storage_thread(); },
        // Called when applied rows are in RocksDB. They become durable with the next sync, which a
        // log write or the housekeeping thread starts.
        [this](std::size_t rows) {
          counters_.update([rows](StoreStats& stats) { stats.written_rows += rows; });
          has_unsynced_data_ = true;
-         queue_.wake_storage();
+         work_queue_.wake_storage_thread();
        },
        [this](const rocksdb::Status& status) {
          fail_after_write_error("applied changes could not be written: " + status.ToString());
        }});
-  reader_pool_.start(database_.options().reader_threads, "seshat-reader");
+  key_lookup_pool_.start(database_.options().reader_threads, "seshat-reader");
   storage_thread_ = std::thread([this] { run_storage_thread(); });
-  for (Group& group : groups_) group.applier.start(1, "seshat-apply");
+  for (Group& group : groups_) group.apply_thread.start(1, "seshat-apply");
   housekeeping_thread_.start("seshat-periodic", kHousekeepingInterval,
                              [this] { run_housekeeping(); });
-  pool_.start(kPoolThreads, "seshat-pool");
-  slow_pool_.start(1, "seshat-slow");
+  io_pool_.start(kIoPoolThreads, "seshat-pool");
+  background_pool_.start(1, "seshat-slow");
   compactor_.start();
 }
 
 inline Store::~Store() {
   stop();
-  if (database_.is_open() && !failed() && reports_.has_started()) flush();
-  compactor_.join();
-  queue_.drop_pending_installs();  // the next start deletes snapshots that were not installed
+  if (database_.is_open() && !has_failed() && event_dispatcher_.has_started()) flush_at_shutdown();
+  compactor_.cancel_and_join();
+  work_queue_.drop_pending_snapshots();  // the next start deletes snapshots that were not installed
   groups_.close();
   database_.close();  // RocksDB's threads may report failures until this returns
 }
@@ -664,18 +685,18 @@ inline void Store::stop() {
     const std::lock_guard no_new_groups(open_groups_mutex_);
     is_stopping_ = true;
   }
-  for (Group& group : groups_) group.applier.stop();
-  queue_.stop();
+  for (Group& group : groups_) group.apply_thread.stop();
+  work_queue_.stop();
   if (storage_thread_.joinable()) storage_thread_.join();
   writer_.cancel_waits();
   writer_.stop();
   housekeeping_thread_.stop();
   compactor_.stop();
-  // Cancel manual compactions, which could keep slow_pool_ from stopping for minutes.
+  // Cancel manual compactions, which could keep background_pool_ from stopping for minutes.
   if (database_.is_open()) db().DisableManualCompaction();
-  slow_pool_.stop();
-  reader_pool_.stop();
-  pool_.stop();
+  background_pool_.stop();
+  key_lookup_pool_.stop();
+  io_pool_.stop();
 }
 
 // ---- Calls of the event loop --------------------------------------------------------------------
@@ -684,152 +705,158 @@ inline void Store::stop() {
 inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
                                                             const std::vector<raft::Entry>& entries,
                                                             const AwaitedEntries& awaited) {
-  Group& group = find(id);
+  Group& group = group_by_id(id);
   raft::require(group.machine != nullptr, "apply() was called before restore()");
-  if (id == kSystemGroup || failed() || writer_.is_full(group) ||
+  if (id == kSystemGroup || has_failed() || writer_.is_buffer_full(group) ||
       StoreCompactor::has_compaction_backlog(group))
     return std::nullopt;
   const Stopwatch watch;
   std::optional<std::vector<Outcome>> outcomes = group.apply_in_memory(entries, awaited);
-  if (outcomes) record_apply(group, watch);
+  if (outcomes) on_batch_applied(group, watch);
   return outcomes;
 }
 
-inline void Store::read_from_disk(GroupId id, DiskRead how,
+inline void Store::read_from_disk(GroupId id, DiskReadKind how,
                                   std::function<void(const OrderedMap&)> work) {
-  if (how == DiskRead::kSnapshotScan) {
-    return freeze(
-        id, [work = std::move(work)](const auto& map) { map ? work(*map) : work(FailedMap()); });
+  if (how == DiskReadKind::kSnapshotScan) {
+    return freeze(id, [work = std::move(work)](const auto& map) {
+      map ? work(*map) : work(AlwaysFailingMap());
+    });
   }
-  (how == DiskRead::kFewLookups ? reader_pool_ : pool_)
-      .post([this, &group = find(id), how, work = std::move(work)] {
-        if (how == DiskRead::kScan && !writer_.write_out(group)) return work(FailedMap());
-        const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-        work(generation->on_disk());
+  (how == DiskReadKind::kFewLookups ? key_lookup_pool_ : io_pool_)
+      .post([this, &group = group_by_id(id), how, work = std::move(work)] {
+        if (how == DiskReadKind::kScan && !writer_.write_changes_and_wait(group))
+          return work(AlwaysFailingMap());
+        const std::shared_ptr<const DataGeneration> generation = group.data.current();
+        work(generation->disk_view());
       });
 }
 
 inline void Store::freeze(GroupId id, const FreezeCallback& done) {
-  pool_.post([this, &group = find(id), done] {
+  io_pool_.post([this, &group = group_by_id(id), done] {
     std::shared_ptr<const OrderedMap> frozen;
-    const bool is_written = writer_.write_out(group, [&] {
-      frozen = frozen_map(db(), group.data.now(),
-                          database_.families_of(group.id).dead_databases->hold());
+    const bool is_written = writer_.write_changes_and_wait(group, [&] {
+      frozen = point_in_time_view(db(), group.data.current(),
+                                  database_.families_of(group.id).dead_databases->pause_cleanup());
     });
-    done(is_written && !failed() ? std::move(frozen) : nullptr);
+    done(is_written && !has_failed() ? std::move(frozen) : nullptr);
   });
 }
 
 inline void Store::compact(const CompactCallback& done) {
-  slow_pool_.post([this, done] {
+  background_pool_.post([this, done] {
     for (Group& group : groups_) {
-      if (writer_.write_out(group)) writer_.wait_for_sweep(group);
+      if (writer_.write_changes_and_wait(group)) writer_.wait_for_page_sweep(group);
     }
-    if (is_stopping_ || sync({}) == 0) return done(Error{"the node is stopping"});
+    if (is_stopping_ || sync_and_report({}) == 0) return done(Error{"the node is stopping"});
     housekeeping_.update_dead_databases();
-    housekeeping_.flush_all();
+    housekeeping_.flush_and_reclaim_space();
     compactor_.compact_all(done);
   });
 }
 
 // ---- The storage thread -------------------------------------------------------------------------
 
-inline void Store::process_queued_work(Round& round) {
-  round.cuts = take_ready_compactions(std::move(round.cuts));
-  if (!round.writes.empty() || !round.cuts.empty() || round.identity) {
-    pending_durable_mark_ = write_log(round) ? sync(round) : 0;
-    if (!round.writes.empty()) reports_.end_batch(!round.install && queue_.is_idle());
+inline void Store::process_queued_work(WorkBatch& round) {
+  round.log_compactions = take_ready_log_compactions(std::move(round.log_compactions));
+  if (!round.writes.empty() || !round.log_compactions.empty() || round.identity) {
+    unrecorded_synced_sequence_ = write_log(round) ? sync_and_report(round) : 0;
+    if (!round.writes.empty())
+      event_dispatcher_.end_event_batch(!round.snapshot_install && work_queue_.is_idle());
   }
-  if (round.install && !failed()) install(*round.install);
-  if (!failed()) next_wakeup_at_ = writer_.start_due_writes(database_, groups_);
-  if (pending_durable_mark_ == 0) return;
-  if (const auto now = SteadyClock::now(); now >= next_durable_mark_at_) {
-    advance_durable_mark(std::exchange(pending_durable_mark_, 0));
-    next_durable_mark_at_ = now + kDurableMarkInterval;
+  if (round.snapshot_install && !has_failed()) switch_to_snapshot(*round.snapshot_install);
+  if (!has_failed()) next_wakeup_at_ = writer_.start_due_writes(database_, groups_);
+  if (unrecorded_synced_sequence_ == 0) return;
+  if (const auto now = SteadyClock::now(); now >= next_sequence_write_at_) {
+    record_synced_sequence(std::exchange(unrecorded_synced_sequence_, 0));
+    next_sequence_write_at_ = now + kSequenceFileWriteInterval;
   } else {
-    next_wakeup_at_ = std::min(next_wakeup_at_, next_durable_mark_at_);
+    next_wakeup_at_ = std::min(next_wakeup_at_, next_sequence_write_at_);
   }
 }
 
 // Writes the queued work in `round` as one RocksDB batch, without a sync. Returns false on failure.
-inline bool Store::write_log(Round& round) {
-  cache_limits_.make_room_for_write(round.largest_entry_bytes(), kCopiesOfRequest);
+inline bool Store::write_log(WorkBatch& round) {
+  cache_resizer_.make_room_for_write(round.largest_entry_bytes(), kRequestMemoryFactor);
   rocksdb::WriteBatch batch(round.size_bytes());
   rocksdb::Status status;
   if (Result<void> cut = add_log_compactions(round, batch); !cut) {
-    fail(cut.error().text);
+    report_fatal_error(cut.error().text);
     return false;
   }
   // Record the start time of this write, unless an older write is still unsynced.
   std::uint64_t none = 0;
-  oldest_unsynced_write_ms_.compare_exchange_strong(none, BootClock().now_ms());
+  unsynced_since_ms_.compare_exchange_strong(none, BootClock().now_ms());
   for (const LogWrite& work : round.writes) {
-    if (status.ok()) status = work.group->log.add(work.write, batch);
+    if (status.ok()) status = work.group->log.append(work.write, batch);
   }
   if (status.ok() && round.identity) {
-    status = batch.Put(&database_.family(store_detail::kDefault), StoreDatabase::kIdentityKey,
-                       codec::encode(*round.identity));
+    status = batch.Put(&database_.shared_family(store_detail::kDefault),
+                       StoreDatabase::kIdentityKey, codec::encode(*round.identity));
   }
   rocksdb::WriteOptions options;
   options.memtable_insert_hint_per_batch = true;  // entries are in key order
   if (status.ok()) status = database_.write(options, batch);
   if (!status.ok()) fail_after_write_error("the log could not be written: " + status.ToString());
-  counters_.count(&StoreStats::batches);
+  counters_.increment(&StoreStats::log_write_batches);
   return status.ok();
 }
 
 // Switches a group to a received snapshot with a single synced write. After a crash, either the old
 // state and its log exist, or the new state and an empty log.
-inline void Store::install(Install& work) {
+inline void Store::switch_to_snapshot(SnapshotInstall& work) {
   Group& group = *work.group;
-  writer_.finish(group);
-  if (failed()) return;
-  Result<MachineState> state = group.machine->restore(work.generation->on_disk());
-  if (!state) return fail("group " + std::to_string(group.id.value) + ": " + state.error().text);
-  raft::require(state->applied_index.value >= group.applied,
+  writer_.wait_for_running_write(group);
+  if (has_failed()) return;
+  Result<MachineState> state = group.machine->restore(work.generation->disk_view());
+  if (!state)
+    return report_fatal_error("group " + std::to_string(group.id.value) + ": " +
+                              state.error().text);
+  raft::require(state->applied_index.value >= group.applied_index,
                 "an older snapshot was to be installed");
   rocksdb::WriteBatch batch;
-  rocksdb::Status status = group.install(*work.generation, *state, batch);
+  rocksdb::Status status = group.stage_snapshot_install(*work.generation, *state, batch);
   if (status.ok()) status = database_.write(rocksdb::WriteOptions(), batch);
   if (!status.ok())
     return fail_after_write_error("a snapshot could not be installed: " + status.ToString());
   if (!sync_wal()) return;
-  group.log.on_restart_durable(state->applied_index + 1);
-  group.applied = group.durable_applied_index = state->applied_index.value;
-  writer_.set_written(group, state->applied_index);
+  group.log.on_reset_durable(state->applied_index + 1);
+  group.applied_index = group.durable_applied_index = state->applied_index.value;
+  writer_.set_written_index(group, state->applied_index);
   is_new_ = false;
   // Drop the old data. Its disk space is freed when its last reader ends, or at the next start.
   post_unless_stopping([this, old = group.data.switch_to(std::move(work.generation))] {
-    database_.drop(old->family());
+    database_.drop_column_family(old->column_family());
   });
-  group.machine->committed();
+  group.machine->on_batch_visible();
   queue_log_space_reclaim(group);
-  counters_.count(&StoreStats::snapshots_installed);
+  counters_.increment(&StoreStats::snapshots_installed);
   has_unsynced_data_ = true;  // the housekeeping thread will sync and record the WAL position
-  reports_.report([&](StoreEvents& events) { events.on_installed(group.id, *state); });
+  event_dispatcher_.dispatch([&](StoreEvents& events) { events.on_installed(group.id, *state); });
 }
 
 // ---- Syncing ------------------------------------------------------------------------------------
 
-inline std::uint64_t Store::sync(const Round& round) {
-  const std::lock_guard one_at_a_time(sync_call_mutex_);
+inline std::uint64_t Store::sync_and_report(const WorkBatch& round) {
+  const std::lock_guard one_at_a_time(wal_sync_mutex_);
   // Everything written before this point is included in the sync.
   has_unsynced_data_ = false;
   const std::uint64_t sequence = db().GetLatestSequenceNumber();
   std::array<std::uint64_t, kMaxGroups> applied{};
-  for (const Group& group : groups_) applied[group.id.value] = group.written;
+  for (const Group& group : groups_) applied[group.id.value] = group.written_index;
   if (!sync_wal_locked()) return 0;
-  if (!round.writes.empty() || !round.cuts.empty()) oldest_unsynced_write_ms_ = 0;
-  counters_.count(&StoreStats::syncs);
+  if (!round.writes.empty() || !round.log_compactions.empty()) unsynced_since_ms_ = 0;
+  counters_.increment(&StoreStats::wal_syncs);
   for (Group& group : groups_) {
     if (applied[group.id.value] > group.durable_applied_index)
       group.durable_applied_index = applied[group.id.value];
   }
   if (!round.writes.empty()) is_new_ = false;
   for (const auto& last : round.last_write_ids()) {
-    reports_.report([&](StoreEvents& events) { events.on_synced(last.first, last.second); });
+    event_dispatcher_.dispatch(
+        [&](StoreEvents& events) { events.on_synced(last.first, last.second); });
   }
-  for (const Cut& cut : round.cuts) finish_log_compaction(cut);
+  for (const LogCompaction& cut : round.log_compactions) finish_log_compaction(cut);
   return sequence;
 }
 
@@ -838,12 +865,13 @@ inline std::uint64_t Store::sync(const Round& round) {
 // Reads log entries on a pool thread. This is safe because the entries are already applied, so they
 // are on disk and can't change.
 inline void Store::fetch(GroupId id, raft::Fetch fetch) {
-  pool_.post_to_front([this, &group = find(id), fetch] {
-    Result<StoreLog::FetchedEntries> fetched = group.log.read(fetch);
+  io_pool_.post_to_front([this, &group = group_by_id(id), fetch] {
+    Result<StoreLog::FetchedEntries> fetched = group.log.read_entries(fetch);
     if (!fetched) {  // a node that can't read its log must not lead
-      return fail("group " + std::to_string(group.id.value) + ": " + fetched.error().text);
+      return report_fatal_error("group " + std::to_string(group.id.value) + ": " +
+                                fetched.error().text);
     }
-    reports_.report([&](StoreEvents& events) {
+    event_dispatcher_.dispatch([&](StoreEvents& events) {
       events.on_fetched(group.id, fetch.peer, fetched->prev_log_term, std::move(fetched->entries));
     });
   });
@@ -852,14 +880,15 @@ inline void Store::fetch(GroupId id, raft::Fetch fetch) {
 // ---- Snapshots ----------------------------------------------------------------------------------
 
 inline void Store::build_snapshot(GroupId id, ClusterMembership membership, BuildCallback done) {
-  slow_pool_.post(
-      [this, &group = find(id), membership = std::move(membership), done = std::move(done)] {
-        if (failed()) return done(Error{"no snapshot was built, because the storage has failed"});
+  background_pool_.post(
+      [this, &group = group_by_id(id), membership = std::move(membership), done = std::move(done)] {
+        if (has_failed())
+          return done(Error{"no snapshot was built, because the storage has failed"});
         const Stopwatch watch;
-        if (!writer_.write_out(group)) {
+        if (!writer_.write_changes_and_wait(group)) {
           return done(Error{"the storage ends: no snapshot is built"});
         }
-        const auto generation = group.data.now();
+        const auto generation = group.data.current();
         Result<SnapshotMetadata> built = snapshots_->build(
             db(), group.id, *generation, membership, [this] { return sync_wal(); }, is_stopping_);
         if (built) {
@@ -876,20 +905,22 @@ inline void Store::build_snapshot(GroupId id, ClusterMembership membership, Buil
 inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> snapshot) {
   auto incoming = std::dynamic_pointer_cast<IncomingSnapshot>(std::move(snapshot));
   raft::require(incoming != nullptr && incoming->is_finished() &&
-                    incoming->metadata().group == id && find(id).machine != nullptr,
+                    incoming->metadata().group == id && group_by_id(id).machine != nullptr,
                 "a snapshot was to be installed that is not finished, or not the group's");
   // Load the snapshot into a new column family, which replaces the group's data later. Sync the WAL
   // first, because RocksDB refuses to open a column family whose tables are newer than a torn WAL.
-  pool_.post([this, &group = find(id), incoming = std::move(incoming)] {
-    if (failed()) return;
-    counters_.count(&StoreStats::snapshots_received);
-    auto next = group.make_generation();
-    if (!next) return fail("a snapshot could not be installed: " + next.error().text);
+  io_pool_.post([this, &group = group_by_id(id), incoming = std::move(incoming)] {
+    if (has_failed()) return;
+    counters_.increment(&StoreStats::snapshots_received);
+    auto next = group.create_data_generation();
+    if (!next) return report_fatal_error("a snapshot could not be installed: " + next.error().text);
     if (!sync_wal()) return;
-    const rocksdb::Status status = incoming->ingest(db(), (*next)->family());
-    if (!status.ok()) return fail("a snapshot could not be installed: " + status.ToString());
+    const rocksdb::Status status = incoming->ingest(db(), (*next)->column_family());
+    if (!status.ok())
+      return report_fatal_error("a snapshot could not be installed: " + status.ToString());
     // Post the installation via the applier, so that it first finishes the entries it is applying.
-    group.applier.post([this, work = Install{&group, std::move(*next)}] { queue_.add(work); });
+    group.apply_thread.post(
+        [this, work = SnapshotInstall{&group, std::move(*next)}] { work_queue_.add(work); });
   });
 }
 

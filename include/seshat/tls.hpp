@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/tls.hpp - TLS 1.2 and 1.3 on bytes in memory, without sockets.
 //
-//   socket ── encrypted ──> Session::open() ──> plain text ──> application
-//   socket <── encrypted ── Session::seal() <── plain text <── application
-//          <── output() ─────┘ messages of the handshake
+//   socket ── encrypted ──> Session::decrypt() ──> plain text ──> application
+//   socket <── encrypted ── Session::encrypt() <── plain text <── application
+//          <── pending_output() ─────┘ messages of the handshake
 //
 // A Context holds what all connections of a port share: certificate, private key and trusted
 // authorities. A Session is the state of one connection. The application reads and writes its
@@ -48,29 +48,29 @@ inline constexpr bool kIsAvailable = true;
 inline constexpr bool kIsAvailable = false;
 #endif
 
-inline constexpr std::string_view kNotAvailable =
+inline constexpr std::string_view kNotAvailableMessage =
     "this program was built without TLS; build it with OpenSSL installed (pkg-config openssl)";
 
 // A PEM file that the configuration names.
-struct File {
-  std::string key;   // name of the setting that holds the path, for error messages
-  std::string path;  // empty: no file
+struct PemFile {
+  std::string setting_name;  // name of the setting that holds the path, for error messages
+  std::string path;          // empty: no file
 };
 
 // The certificate and key files of one side of a TLS connection.
-struct Files {
-  File certificate;  // our certificate, optionally followed by intermediate certificates
-  File private_key;
-  File authority;  // CA certificates that verify the other side
+struct PemFiles {
+  PemFile certificate;  // our certificate, optionally followed by intermediate certificates
+  PemFile private_key;
+  PemFile ca_certificates;  // CA certificates that verify the other side
 };
 
 // A problem with a PEM file: which file it is, and what is wrong.
-struct Fault : File {
+struct PemFileProblem : PemFile {
   std::string what;
 };
 
 // Whether the other side of a connection must present a certificate signed by the trusted CA.
-enum class Verify : std::uint8_t { kNo, kOptional, kYes };
+enum class PeerVerification : std::uint8_t { kNo, kOptional, kYes };
 
 enum class Role : std::uint8_t { kServer, kClient };
 
@@ -87,31 +87,33 @@ class Context {
  public:
   // Loads the certificate, key and CA files, and checks that they exist, are PEM files, belong
   // together, and are valid today. Returns the first problem. A client needs no certificate.
-  [[nodiscard]] std::optional<Fault> load(const Files& files, Role role, Verify verify);
+  [[nodiscard]] std::optional<PemFileProblem> load(const PemFiles& files, Role role,
+                                                   PeerVerification verify);
   // Makes a server refuse clients whose list of ALPN protocols lacks `name`. Clients without ALPN
   // are accepted. Call it after load(). `name` must outlive the context.
-  void require_protocol(const char* name);
+  void require_alpn_protocol(const char* name);
   // Returns a warning if our certificate was within kExpiryWarningDays of its expiry at load().
-  [[nodiscard]] std::optional<Fault> expiry_warning() const { return expiry_warning_; }
+  [[nodiscard]] std::optional<PemFileProblem> expiry_warning() const { return expiry_warning_; }
   // Returns when our certificate expires, in seconds since 1970, or 0 without a certificate.
   [[nodiscard]] std::int64_t expires_at_secs() const { return expires_at_secs_; }
-  // Verifies our own certificate against Files::authority, as other nodes will. Returns the reason
+  // Verifies our own certificate against Files::ca_certificates, as other nodes will. Returns the reason
   // if that fails, and nullopt otherwise.
   [[nodiscard]] std::optional<std::string> why_not_signed_by_authority() const;
   // Returns OpenSSL's SSL_CTX.
-  [[nodiscard]] NativeContext* native() const { return native_.get(); }
+  [[nodiscard]] NativeContext* native_handle() const { return native_handle_.get(); }
   [[nodiscard]] Role role() const { return role_; }
 
   static constexpr int kExpiryWarningDays = 14;
 
  private:
-  [[nodiscard]] std::optional<Fault> use_certificate(const Files& files);
+  [[nodiscard]] std::optional<PemFileProblem> load_certificate_and_key(const PemFiles& files);
   // Loads the CA certificates from `file`, and sets how the peer's certificate is verified.
-  [[nodiscard]] std::optional<Fault> use_authority(const File& file, Verify verify);
+  [[nodiscard]] std::optional<PemFileProblem> load_ca_certificates(const PemFile& file,
+                                                                   PeerVerification verify);
 
-  std::shared_ptr<NativeContext> native_;
+  std::shared_ptr<NativeContext> native_handle_;
   Role role_ = Role::kServer;
-  std::optional<Fault> expiry_warning_;
+  std::optional<PemFileProblem> expiry_warning_;
   std::int64_t expires_at_secs_ = 0;
 };
 
@@ -128,21 +130,21 @@ class Session {
   enum class Status : std::uint8_t {
     kOpen,
     kClosed,  // the other side has closed the session
-    kFailed,  // the session has failed; problem() says why
+    kFailed,  // the session has failed; failure_reason() says why
   };
 
   // Decrypts the received bytes `sealed`, which may point into `plain`. Writes the plain text to
   // `plain` at offset `end`, and advances `end`. `plain` is a resizable buffer such as std::string,
   // and grows if necessary. A client begins the handshake by passing an empty `sealed`.
   template <class Bytes>
-  [[nodiscard]] Status open(std::string_view sealed, Bytes& plain, std::size_t& end);
-  // Encrypts `bytes` in place, and moves any pending output() in front of them. Requires
+  [[nodiscard]] Status decrypt(std::string_view sealed, Bytes& plain, std::size_t& end);
+  // Encrypts `bytes` in place, and moves any pending pending_output() in front of them. Requires
   // is_established(). Returns false if the session has failed.
-  [[nodiscard]] bool seal(std::string& bytes);
+  [[nodiscard]] bool encrypt(std::string& bytes);
   // Returns the pending handshake messages and alerts. The caller must send and remove them;
   // otherwise the handshake makes no progress.
-  [[nodiscard]] std::string& output() { return output_; }
-  // Appends the TLS close_notify alert to output().
+  [[nodiscard]] std::string& pending_output() { return pending_output_; }
+  // Appends the TLS close_notify alert to pending_output().
   void close();
 
   // Returns whether the handshake is complete. Any thread may call it.
@@ -150,7 +152,7 @@ class Session {
   // Returns whether the session was closed or has failed, so that no more data can be decrypted.
   [[nodiscard]] bool has_ended() const { return is_closed_ || has_failed_; }
   // Returns why the session has failed, or an empty string if it has not.
-  [[nodiscard]] std::string problem() const {
+  [[nodiscard]] std::string failure_reason() const {
     return has_failed_.load(std::memory_order_acquire) ? failure_reason_ : std::string();
   }
 
@@ -164,17 +166,17 @@ class Session {
     has_failed_.store(true, std::memory_order_release);
   }
 
-  std::unique_ptr<NativeSession, void (*)(NativeSession*)> native_;
-  std::string input_;  // received bytes for OpenSSL to read
+  std::unique_ptr<NativeSession, void (*)(NativeSession*)> native_handle_;
+  std::string encrypted_input_;  // received bytes for OpenSSL to read
   [[maybe_unused]] std::size_t input_offset_ = 0;
-  std::string output_;
+  std::string pending_output_;
   std::atomic<bool> is_established_{false};
   std::atomic<bool> is_closed_{false};
   std::atomic<bool> has_failed_{false};
   // Why the session has failed. It is written once, before has_failed_ is set.
   std::string failure_reason_;
 
-  friend struct NetworkBuffers;
+  friend struct SessionBio;
 };
 
 // =================================================================================================
@@ -184,7 +186,7 @@ class Session {
 #ifdef SESHAT_WITH_TLS
 
 // The largest plain text of one TLS record.
-inline constexpr std::size_t kRecordSizeBytes = 16'384;
+inline constexpr std::size_t kMaxRecordPlaintextBytes = 16'384;
 // Buffers larger than this are freed when they are empty.
 inline constexpr std::size_t kMaxIdleBufferBytes = 4096;
 
@@ -193,24 +195,24 @@ inline constexpr std::size_t kMaxIdleBufferBytes = 4096;
 namespace detail {
 
 // Returns the last error message of OpenSSL.
-inline std::string last_error() {
+inline std::string last_openssl_error() {
   const unsigned long error = ERR_peek_last_error();
   const char* reason = ERR_reason_error_string(error);
   return reason != nullptr ? reason : "no reason given";
 }
 
 // Returns why `file` can't be read, or nullopt if it is readable and not empty.
-inline std::optional<Fault> why_not_readable(const File& file) {
+inline std::optional<PemFileProblem> why_not_readable(const PemFile& file) {
   errno = 0;
   std::ifstream stream(file.path, std::ios::binary);
   if (stream && stream.peek() != std::ifstream::traits_type::eof()) return std::nullopt;
   const int error = errno;
   const std::string why = error == 0 ? "it is empty" : std::strerror(error);
-  return Fault{file, "can't be read: " + why};
+  return PemFileProblem{file, "can't be read: " + why};
 }
 
 // Formats `time` like "2027-01-31 12:00:00 UTC".
-inline std::string text_of(const ASN1_TIME* time) {
+inline std::string format_utc_time(const ASN1_TIME* time) {
   std::tm parts{};
   if (ASN1_TIME_to_tm(time, &parts) != 1) return "a time that can't be read";
   char text[32] = {};
@@ -219,31 +221,33 @@ inline std::string text_of(const ASN1_TIME* time) {
 }
 
 // Returns an error text if the certificate has expired or is not valid yet, and nullopt otherwise.
-inline std::optional<std::string> why_not_valid(const X509* certificate) {
+inline std::optional<std::string> validity_period_error(const X509* certificate) {
   const ASN1_TIME* from = X509_get0_notBefore(certificate);
   const ASN1_TIME* until = X509_get0_notAfter(certificate);
   if (X509_cmp_current_time(until) < 0) {
-    return "the certificate expired on " + text_of(until) + "; replace it";
+    return "the certificate expired on " + format_utc_time(until) + "; replace it";
   }
   if (X509_cmp_current_time(from) > 0) {
-    return "the certificate is not valid before " + text_of(from) +
+    return "the certificate is not valid before " + format_utc_time(from) +
            ": check the clock of this machine";
   }
   return std::nullopt;
 }
 
 // Gives OpenSSL an empty passphrase, so that an encrypted key is refused without a prompt.
-inline int no_passphrase(char*, int, int, void*) { return 0; }
+inline int empty_passphrase_callback(char*, int, int, void*) { return 0; }
 
 }  // namespace detail
 
-inline std::optional<Fault> Context::load(const Files& files, Role role, Verify verify) {
+inline std::optional<PemFileProblem> Context::load(const PemFiles& files, Role role,
+                                                   PeerVerification verify) {
   role_ = role;
-  native_.reset(SSL_CTX_new(role == Role::kServer ? TLS_server_method() : TLS_client_method()),
-                SSL_CTX_free);
-  SSL_CTX* context = native_.get();
+  native_handle_.reset(
+      SSL_CTX_new(role == Role::kServer ? TLS_server_method() : TLS_client_method()), SSL_CTX_free);
+  SSL_CTX* context = native_handle_.get();
   if (context == nullptr) {
-    return Fault{files.certificate, "OpenSSL cannot be initialized: " + detail::last_error()};
+    return PemFileProblem{files.certificate,
+                          "OpenSSL cannot be initialized: " + detail::last_openssl_error()};
   }
   SSL_CTX_set_min_proto_version(context, TLS1_2_VERSION);
   SSL_CTX_set_options(context, SSL_OP_NO_COMPRESSION | SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_TICKET |
@@ -251,19 +255,19 @@ inline std::optional<Fault> Context::load(const Files& files, Role role, Verify 
   SSL_CTX_set_session_cache_mode(context, SSL_SESS_CACHE_OFF);
   SSL_CTX_set_num_tickets(context, 0);
   SSL_CTX_set_mode(context, SSL_MODE_RELEASE_BUFFERS);
-  SSL_CTX_set_default_passwd_cb(context, &detail::no_passphrase);
+  SSL_CTX_set_default_passwd_cb(context, &detail::empty_passphrase_callback);
   // Allow only TLS 1.2 ciphers with forward secrecy and authenticated encryption. All TLS 1.3
   // ciphers have both.
   SSL_CTX_set_cipher_list(context, "ECDHE+AESGCM:ECDHE+CHACHA20");
   const bool has_certificate = !files.certificate.path.empty() && !files.private_key.path.empty();
   if (role == Role::kServer || has_certificate) {
-    if (auto fault = use_certificate(files)) return fault;
+    if (auto fault = load_certificate_and_key(files)) return fault;
   }
-  return use_authority(files.authority, verify);
+  return load_ca_certificates(files.ca_certificates, verify);
 }
 
 // Installs the ALPN callback. In the client's list, a length byte precedes each name (RFC 7301).
-inline void Context::require_protocol(const char* name) {
+inline void Context::require_alpn_protocol(const char* name) {
   const auto select = [](SSL*, const unsigned char** chosen, unsigned char* chosen_size,
                          const unsigned char* list, unsigned size, void* wanted) {
     for (unsigned at = 0; at < size && list[at] < size - at; at += 1 + list[at]) {
@@ -274,21 +278,22 @@ inline void Context::require_protocol(const char* name) {
     }
     return SSL_TLSEXT_ERR_ALERT_FATAL;
   };
-  SSL_CTX_set_alpn_select_cb(native_.get(), select, const_cast<char*>(name));
+  SSL_CTX_set_alpn_select_cb(native_handle_.get(), select, const_cast<char*>(name));
 }
 
-inline std::optional<Fault> Context::use_certificate(const Files& files) {
-  const auto& [certificate, private_key, authority] = files;
-  SSL_CTX* context = native_.get();
+inline std::optional<PemFileProblem> Context::load_certificate_and_key(const PemFiles& files) {
+  const auto& [certificate, private_key, ca_certificates] = files;
+  SSL_CTX* context = native_handle_.get();
   if (auto fault = detail::why_not_readable(certificate)) return fault;
   if (auto fault = detail::why_not_readable(private_key)) return fault;
   ERR_clear_error();
   if (SSL_CTX_use_certificate_chain_file(context, certificate.path.c_str()) != 1) {
-    return Fault{certificate, "must be a certificate in PEM format (" + detail::last_error() + ")"};
+    return PemFileProblem{
+        certificate, "must be a certificate in PEM format (" + detail::last_openssl_error() + ")"};
   }
   const X509* own = SSL_CTX_get0_certificate(context);
-  if (auto why = detail::why_not_valid(own)) {
-    return Fault{certificate, *why};
+  if (auto why = detail::validity_period_error(own)) {
+    return PemFileProblem{certificate, *why};
   }
   int days = 0;
   int secs = 0;
@@ -297,38 +302,40 @@ inline std::optional<Fault> Context::use_certificate(const Files& files) {
   }
   std::time_t warning_time = std::time(nullptr) + std::time_t{kExpiryWarningDays} * 86'400;
   if (X509_cmp_time(X509_get0_notAfter(own), &warning_time) < 0) {
-    expiry_warning_ = Fault{certificate, "the certificate expires on " +
-                                             detail::text_of(X509_get0_notAfter(own)) +
-                                             "; replace it, and send SIGHUP to this node"};
+    expiry_warning_ =
+        PemFileProblem{certificate, "the certificate expires on " +
+                                        detail::format_utc_time(X509_get0_notAfter(own)) +
+                                        "; replace it, and send SIGHUP to this node"};
   }
   ERR_clear_error();
   if (SSL_CTX_use_PrivateKey_file(context, private_key.path.c_str(), SSL_FILETYPE_PEM) == 1) {
     return std::nullopt;
   }
   if (ERR_GET_REASON(ERR_peek_last_error()) == X509_R_KEY_VALUES_MISMATCH) {
-    return Fault{private_key, "is not the key of the certificate in " + certificate.path};
+    return PemFileProblem{private_key, "is not the key of the certificate in " + certificate.path};
   }
-  return Fault{private_key, "must be a private key in PEM format, without a passphrase (" +
-                                detail::last_error() + ")"};
+  return PemFileProblem{private_key, "must be a private key in PEM format, without a passphrase (" +
+                                         detail::last_openssl_error() + ")"};
 }
 
-inline std::optional<Fault> Context::use_authority(const File& file, Verify verify) {
-  SSL_CTX* context = native_.get();
+inline std::optional<PemFileProblem> Context::load_ca_certificates(const PemFile& file,
+                                                                   PeerVerification verify) {
+  SSL_CTX* context = native_handle_.get();
   if (!file.path.empty()) {
     if (auto fault = detail::why_not_readable(file)) return fault;
     ERR_clear_error();
     if (SSL_CTX_load_verify_locations(context, file.path.c_str(), nullptr) != 1) {
-      return Fault{
-          file, "must be certificates of authorities in PEM format (" + detail::last_error() + ")"};
+      return PemFileProblem{file, "must be certificates of authorities in PEM format (" +
+                                      detail::last_openssl_error() + ")"};
     }
     // The server sends the CA names, so that a client with several certificates can choose one.
-    if (role_ == Role::kServer && verify != Verify::kNo) {
+    if (role_ == Role::kServer && verify != PeerVerification::kNo) {
       SSL_CTX_set_client_CA_list(context, SSL_load_client_CA_file(file.path.c_str()));
     }
   }
   int mode = SSL_VERIFY_NONE;
-  if (verify != Verify::kNo) mode = SSL_VERIFY_PEER;
-  if (verify == Verify::kYes) mode |= SSL_VERIFY_FAIL_IF_NO_PEER_CERT;
+  if (verify != PeerVerification::kNo) mode = SSL_VERIFY_PEER;
+  if (verify == PeerVerification::kYes) mode |= SSL_VERIFY_FAIL_IF_NO_PEER_CERT;
   SSL_CTX_set_verify(context, mode, nullptr);
   // Let a client trust a server's certificate directly, even if it is not a CA certificate.
   if (role_ == Role::kClient) {
@@ -340,30 +347,30 @@ inline std::optional<Fault> Context::use_authority(const File& file, Verify veri
 
 inline std::optional<std::string> Context::why_not_signed_by_authority() const {
   STACK_OF(X509)* intermediates = nullptr;
-  SSL_CTX_get0_chain_certs(native_.get(), &intermediates);
+  SSL_CTX_get0_chain_certs(native_handle_.get(), &intermediates);
   const std::unique_ptr<X509_STORE_CTX, void (*)(X509_STORE_CTX*)> check(X509_STORE_CTX_new(),
                                                                          X509_STORE_CTX_free);
-  X509_STORE_CTX_init(check.get(), SSL_CTX_get_cert_store(native_.get()),
-                      SSL_CTX_get0_certificate(native_.get()), intermediates);
+  X509_STORE_CTX_init(check.get(), SSL_CTX_get_cert_store(native_handle_.get()),
+                      SSL_CTX_get0_certificate(native_handle_.get()), intermediates);
   if (X509_verify_cert(check.get()) == 1) return std::nullopt;
   return X509_verify_cert_error_string(X509_STORE_CTX_get_error(check.get()));
 }
 
 // ---- A session ----------------------------------------------------------------------------------
 
-// An OpenSSL BIO that reads a session's received bytes and writes to its output_.
-struct NetworkBuffers {
-  static Session& session(BIO* bio) { return *static_cast<Session*>(BIO_get_data(bio)); }
+// An OpenSSL BIO that reads a session's received bytes and writes to its pending_output_.
+struct SessionBio {
+  static Session& session_of(BIO* bio) { return *static_cast<Session*>(BIO_get_data(bio)); }
 
   static int read(BIO* bio, char* into, std::size_t size, std::size_t* taken) {
-    Session& owner = session(bio);
+    Session& owner = session_of(bio);
     BIO_clear_retry_flags(bio);
-    *taken = std::min(size, owner.input_.size() - owner.input_offset_);
+    *taken = std::min(size, owner.encrypted_input_.size() - owner.input_offset_);
     if (*taken == 0) {
       BIO_set_retry_read(bio);
       return 0;
     }
-    std::memcpy(into, owner.input_.data() + owner.input_offset_, *taken);
+    std::memcpy(into, owner.encrypted_input_.data() + owner.input_offset_, *taken);
     owner.input_offset_ += *taken;
     return 1;
   }
@@ -371,21 +378,23 @@ struct NetworkBuffers {
   // Implements OpenSSL's BIO write callback: appends the bytes to the session's output.
   static int write(BIO* bio, const char* from, std::size_t size, std::size_t* taken) {
     BIO_clear_retry_flags(bio);
-    session(bio).output_.append(from, size);
+    session_of(bio).pending_output_.append(from, size);
     *taken = size;
     return 1;
   }
 
   // Handles OpenSSL's control requests for the BIO. Only a flush succeeds, and it does nothing.
-  static long control(BIO*, int what, long, void*) { return what == BIO_CTRL_FLUSH ? 1 : 0; }
+  static long handle_control_request(BIO*, int what, long, void*) {
+    return what == BIO_CTRL_FLUSH ? 1 : 0;
+  }
 
-  // Returns the OpenSSL BIO type that calls read(), write() and control() above.
-  static const BIO_METHOD* method() {
+  // Returns the OpenSSL BIO type that calls read(), write() and handle_control_request() above.
+  static const BIO_METHOD* bio_method() {
     static const std::unique_ptr<BIO_METHOD, void (*)(BIO_METHOD*)> made = [] {
       BIO_METHOD* method = BIO_meth_new(BIO_get_new_index() | BIO_TYPE_SOURCE_SINK, "seshat");
       BIO_meth_set_read_ex(method, &read);
       BIO_meth_set_write_ex(method, &write);
-      BIO_meth_set_ctrl(method, &control);
+      BIO_meth_set_ctrl(method, &handle_control_request);
       return std::unique_ptr<BIO_METHOD, void (*)(BIO_METHOD*)>(method, BIO_meth_free);
     }();
     return made.get();
@@ -393,9 +402,9 @@ struct NetworkBuffers {
 };
 
 inline Session::Session(const Context& context, const std::string& host)
-    : native_(SSL_new(context.native()), SSL_free) {
-  SSL* ssl = native_.get();
-  BIO* bio = ssl == nullptr ? nullptr : BIO_new(NetworkBuffers::method());
+    : native_handle_(SSL_new(context.native_handle()), SSL_free) {
+  SSL* ssl = native_handle_.get();
+  BIO* bio = ssl == nullptr ? nullptr : BIO_new(SessionBio::bio_method());
   if (bio == nullptr) {
     fail("OpenSSL is out of memory");
     return;
@@ -419,32 +428,33 @@ inline Session::Session(const Context& context, const std::string& host)
 inline Session::~Session() = default;
 
 template <class Bytes>
-Session::Status Session::open(std::string_view sealed, Bytes& plain, std::size_t& end) {
+Session::Status Session::decrypt(std::string_view sealed, Bytes& plain, std::size_t& end) {
   if (has_failed_) return Status::kFailed;
-  input_.assign(sealed);
+  encrypted_input_.assign(sealed);
   input_offset_ = 0;
   const bool was_established = is_established();
   bool is_ok = was_established || do_handshake();
   while (is_ok && is_established()) {
-    if (end == plain.size()) plain.resize(end + kRecordSizeBytes);
+    if (end == plain.size()) plain.resize(end + kMaxRecordPlaintextBytes);
     std::size_t size = 0;
     ERR_clear_error();
-    const int done = SSL_read_ex(native_.get(), plain.data() + end, plain.size() - end, &size);
+    const int done =
+        SSL_read_ex(native_handle_.get(), plain.data() + end, plain.size() - end, &size);
     if (done == 1) {
       end += size;
       continue;
     }
-    const int why = SSL_get_error(native_.get(), done);
+    const int why = SSL_get_error(native_handle_.get(), done);
     is_closed_ = why == SSL_ERROR_ZERO_RETURN;
     is_ok = is_closed_ || why == SSL_ERROR_WANT_READ;
     if (!is_ok) fail_with_openssl_error();
     break;
   }
   // The input is no longer needed: OpenSSL keeps an incomplete record in its own buffer.
-  if (input_.capacity() > kMaxIdleBufferBytes) std::string().swap(input_);
+  if (encrypted_input_.capacity() > kMaxIdleBufferBytes) std::string().swap(encrypted_input_);
   // Disconnect a peer that provokes many protocol replies from OpenSSL. These replies pile up in
-  // output_, because they are sent only with the next application data.
-  if (is_ok && was_established && output_.size() > kMaxIdleBufferBytes) {
+  // pending_output_, because they are sent only with the next application data.
+  if (is_ok && was_established && pending_output_.size() > kMaxIdleBufferBytes) {
     fail("too many renegotiations or key updates");
     is_ok = false;
   }
@@ -454,12 +464,12 @@ Session::Status Session::open(std::string_view sealed, Bytes& plain, std::size_t
 
 inline bool Session::do_handshake() {
   ERR_clear_error();
-  const int done = SSL_do_handshake(native_.get());
+  const int done = SSL_do_handshake(native_handle_.get());
   if (done == 1) {
     is_established_ = true;
     return true;
   }
-  if (SSL_get_error(native_.get(), done) == SSL_ERROR_WANT_READ) return true;
+  if (SSL_get_error(native_handle_.get(), done) == SSL_ERROR_WANT_READ) return true;
   fail_with_openssl_error();
   return false;
 }
@@ -467,20 +477,21 @@ inline bool Session::do_handshake() {
 inline void Session::close() {
   if (!is_established() || has_failed_) return;
   ERR_clear_error();
-  (void)SSL_shutdown(native_.get());
+  (void)SSL_shutdown(native_handle_.get());
 }
 
-inline bool Session::seal(std::string& bytes) {
+inline bool Session::encrypt(std::string& bytes) {
   if (has_failed_) return false;
   // Reserve room for the overhead of each TLS record (22 bytes in TLS 1.3).
-  output_.reserve(output_.size() + bytes.size() + (bytes.size() / kRecordSizeBytes + 1) * 32);
+  pending_output_.reserve(pending_output_.size() + bytes.size() +
+                          (bytes.size() / kMaxRecordPlaintextBytes + 1) * 32);
   std::size_t written = 0;
   ERR_clear_error();
-  const bool done =
-      bytes.empty() || SSL_write_ex(native_.get(), bytes.data(), bytes.size(), &written) == 1;
+  const bool done = bytes.empty() ||
+                    SSL_write_ex(native_handle_.get(), bytes.data(), bytes.size(), &written) == 1;
   if (!done) fail_with_openssl_error();
   bytes.clear();
-  std::swap(bytes, output_);
+  std::swap(bytes, pending_output_);
   return done;
 }
 
@@ -515,7 +526,7 @@ inline std::string explain_tls_error(int reason, long verify_result) {
       return "it requires a certificate";
 #endif
     default:
-      return last_error();
+      return last_openssl_error();
   }
 }
 
@@ -523,29 +534,29 @@ inline std::string explain_tls_error(int reason, long verify_result) {
 
 inline void Session::fail_with_openssl_error() {
   const int reason = ERR_GET_REASON(ERR_peek_last_error());
-  fail(detail::explain_tls_error(reason, SSL_get_verify_result(native_.get())));
+  fail(detail::explain_tls_error(reason, SSL_get_verify_result(native_handle_.get())));
 }
 
 #else  // without OpenSSL, load() always fails, so there are no sessions
 
-inline std::optional<Fault> Context::load(const Files& files, Role, Verify) {
-  return Fault{files.certificate, std::string(kNotAvailable)};
+inline std::optional<PemFileProblem> Context::load(const PemFiles& files, Role, PeerVerification) {
+  return PemFileProblem{files.certificate, std::string(kNotAvailableMessage)};
 }
 
 inline std::optional<std::string> Context::why_not_signed_by_authority() const {
-  return std::string(kNotAvailable);
+  return std::string(kNotAvailableMessage);
 }
 
-inline void Context::require_protocol(const char*) {}
+inline void Context::require_alpn_protocol(const char*) {}
 
 inline Session::Session(const Context&, const std::string&)
-    : native_(nullptr, [](NativeSession*) {}) {}
+    : native_handle_(nullptr, [](NativeSession*) {}) {}
 inline Session::~Session() = default;
 template <class Bytes>
-Session::Status Session::open(std::string_view, Bytes&, std::size_t&) {
+Session::Status Session::decrypt(std::string_view, Bytes&, std::size_t&) {
   return Status::kFailed;
 }
-inline bool Session::seal(std::string&) { return false; }
+inline bool Session::encrypt(std::string&) { return false; }
 inline void Session::close() {}
 
 #endif

@@ -6,5 +6,5 @@ namespace seshat {
 template Result<std::unique_ptr<Network>> open_network<>(const Config&, const PeerSecurity&,
                                                          const Logger&, const NetworkSettings&,
                                                          PeerEvents&);
-template std::vector<Result<CallReply>> call_nodes<>(const Calls&, const PeerSecurity&);
+template std::vector<Result<CallReply>> call_nodes<>(const MultiNodeCall&, const PeerSecurity&);
 }  // namespace seshat

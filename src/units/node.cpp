@@ -10,7 +10,8 @@ template Result<std::unique_ptr<LocalNode>> open_node<>(const Config&, const Pee
                                                         std::string);
 template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, NodeEnvironment,
                                                           const Logger&, Callbacks);
-template Result<RecoveryPlan> plan_recovery<>(const Survivor&, const std::string&, std::uint64_t);
+template Result<RecoveryPlan> plan_recovery<>(const SurvivingNode&, const std::string&,
+                                              std::uint64_t);
 // Other units call these without seeing their bodies, so this one must keep a copy.
 [[gnu::used]] static constexpr std::pair kSharedFunctions(&kv::apply_command, &kv::keys_of);
 }  // namespace seshat

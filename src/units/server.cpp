@@ -8,6 +8,6 @@ template Result<std::unique_ptr<HttpEndpoint>> open_http<>(HttpEndpoint::Options
 template Result<std::unique_ptr<Server>> open_server<>(const Config&, const Credentials&,
                                                        const Logger&, ReloadSettings);
 template Settings load_server_settings<>(const Arguments&, const Environment&);
-template const CommandIndex& server_detail::index<>();
+template const CommandIndex& server_detail::command_index<>();
 template CommandLine parse_command_line<>(const Arguments&, const Environment&);
 }  // namespace seshat

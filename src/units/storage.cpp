@@ -5,6 +5,6 @@
 
 namespace seshat {
 template Result<std::unique_ptr<Storage>> open_storage<>(const Config&);
-template Result<StoppedNode> examine_stopped_node<>(const std::string&);
-template Result<StoppedNode> recover_stopped_node<>(const std::string&, RecoveryMode);
+template Result<StoppedNodeSummary> examine_stopped_node<>(const std::string&);
+template Result<StoppedNodeSummary> recover_stopped_node<>(const std::string&, RecoveryMode);
 }  // namespace seshat

@@ -4,7 +4,7 @@
 //   bytes ──> Connection ──> Member 1: Replica ──frames──> Members 2 and 3
 //   reply <──                  │  ^                             │
 //                              v  └────────────frames───────────┘
-//                    entries as bytes of the log; KeyValueMachine over a hash table
+//                    entries as bytes of the log; KeyValueStateMachine over a hash table
 //
 // A member does the work of node.hpp with the real headers. It executes requests, and end_iteration()
 // sends the messages that they caused, as the bytes of a frame. Entries are encoded as in store/log.hpp.
@@ -76,15 +76,15 @@ class Member final : public tests::FakeStore,
   void end_iteration();
 
   // ReplicatedStore, as node.hpp has it while one shard has all slots.
-  WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override;
-  [[nodiscard]] bool readable(GroupId, WriteMark after, bool) override {
-    return replica_.readable(after.index);
+  WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override;
+  [[nodiscard]] bool can_read_now(GroupId, WriteTicket after, bool) override {
+    return replica_.can_read_now(after.index);
   }
-  void read(GroupId, WriteMark after, bool, Waiter& waiter) override {
+  void notify_when_readable(GroupId, WriteTicket after, bool, Waiter& waiter) override {
     replica_.read(after.index, waiter);
   }
-  [[nodiscard]] const OrderedMap& cached(GroupId) const override { return map_; }
-  void read_from_disk(GroupId, DiskRead, std::function<void(const OrderedMap&)>) override {
+  [[nodiscard]] const OrderedMap& cached_rows(GroupId) const override { return map_; }
+  void read_from_disk(GroupId, DiskReadKind, std::function<void(const OrderedMap&)>) override {
     std::abort();
   }
   void post(std::function<void()>) override { std::abort(); }
@@ -92,8 +92,8 @@ class Member final : public tests::FakeStore,
                                          bool) const override {
     return "REFUSED";
   }
-  [[nodiscard]] bool disk_is_full(GroupId) const override { return false; }
-  void administer(AdminRequest, std::function<void(CallReply)>) override { std::abort(); }
+  [[nodiscard]] bool is_disk_full(GroupId) const override { return false; }
+  void send_admin_request(AdminRequest, std::function<void(CallReply)>) override { std::abort(); }
 
  private:
   struct Outgoing {
@@ -113,7 +113,7 @@ class Member final : public tests::FakeStore,
   void send(GroupId group, raft::Message message) override;
   void apply(GroupId group, std::vector<raft::Entry> entries, AwaitedEntries awaited) override;
   void send_snapshot(GroupId, NodeId) override { std::abort(); }
-  void leadership_changed(GroupId) override {}
+  void on_leadership_changed(GroupId) override {}
 
   void flush();
   [[nodiscard]] bool report();
@@ -125,7 +125,7 @@ class Member final : public tests::FakeStore,
   std::optional<Applied> applied_;        // to be reported
   std::string log_batch_;
   MemoryMap map_;
-  KeyValueMachine machine_;
+  KeyValueStateMachine machine_;
   Replica replica_;
 };
 
@@ -133,7 +133,7 @@ inline Member::Member(NodeId id, const VirtualClock& clock, Wire& wire)
     : clock_(clock),
       wire_(wire),
       replica_(kFirstDataGroup, config(id), raft::Restored{}, /*request_timeout_ms=*/5'000,
-               Replica::Environment{clock, *this, *this, *this, *this, *this}) {}
+               Replica::Dependencies{clock, *this, *this, *this, *this, *this}) {}
 
 // Little of the log stays in memory, so that a short warm-up brings it to rest.
 inline raft::Config Member::config(NodeId id) {
@@ -153,12 +153,12 @@ inline void Member::receive(std::string_view bytes) {
 
 inline void Member::end_iteration() {
   do {
-    replica_.pump();
+    replica_.process_ready();
     flush();
   } while (report());
 }
 
-inline WriteMark Member::propose(GroupId, Operation operation, Waiter& waiter) {
+inline WriteTicket Member::propose(GroupId, Operation operation, Waiter& waiter) {
   operation.time_ms = 1'700'000'000'000 + clock_.now;
   return {replica_.propose(codec::encode(operation), waiter)};
 }
@@ -259,18 +259,18 @@ inline std::vector<std::unique_ptr<Member>> MemoryCluster::make_members(const Vi
 // Until member 1 leads, only its clock runs, so that no other member starts an election.
 inline MemoryCluster::MemoryCluster(Run run) : run_(std::move(run)) {
   Member& leader = member(kLeader);
-  for (int ticks = 0; ticks < 400 && !leader.readable(kFirstDataGroup, {}, false); ++ticks) {
+  for (int ticks = 0; ticks < 400 && !leader.can_read_now(kFirstDataGroup, {}, false); ++ticks) {
     clock_.now += kTickMs;
     member(kLeader).tick();
     member(kLeader).end_iteration();
     deliver();
   }
-  expect(leader.readable(kFirstDataGroup, {}, false), "member 1 does not lead");
+  expect(leader.can_read_now(kFirstDataGroup, {}, false), "member 1 does not lead");
 }
 
 inline std::string MemoryCluster::serve(std::string_view requests) {
   run_(kLeader, [&] {
-    const std::size_t used = connection_.consume(requests);
+    const std::size_t used = connection_.process_input(requests);
     expect(used == requests.size(), "a request was not consumed");
     member(kLeader).end_iteration();
   });

@@ -34,7 +34,7 @@ class MemoryMap final : public Batch {
     const auto found = bytes_.find(key);
     if (found != bytes_.end()) bytes_.erase(found);
   }
-  void undo() override { std::abort(); }  // nothing here is too large
+  void roll_back() override { std::abort(); }  // nothing here is too large
 
  private:
   struct Hash {

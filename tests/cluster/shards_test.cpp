@@ -86,7 +86,7 @@ std::vector<std::string> keys_of_all_shards() {
   std::map<GroupId, std::string> keys;
   for (int i = 0; keys.size() < kShards; ++i) {
     const std::string key = "key" + std::to_string(i);
-    keys.try_emplace(RoutingTable(founding_map(kShards)).shard_of(0, slot_of(key)), key);
+    keys.try_emplace(RoutingTable(initial_shard_map(kShards)).shard_of(0, slot_of(key)), key);
   }
   std::vector<std::string> all;
   for (const auto& [shard, key] : keys) all.push_back(key);

@@ -20,17 +20,17 @@ void change_on_disk(const Cluster& cluster, int node, std::string_view key, std:
   const Result<void> opened = database.open([](const std::string&) {});
   REQUIRE(opened);
   const StoreGroup group({kFirstDataGroup}, database, nullptr);
-  const auto generation = group.data.now();
+  const auto generation = group.data.current();
   std::string storage;
   StoredValue value;
-  REQUIRE(read_value(generation->on_disk(), key, storage, value) == Lookup::kFound);
+  REQUIRE(read_value(generation->disk_view(), key, storage, value) == Lookup::kFound);
   value.data = text;
   std::string row;
   std::string record;
-  value_key(0, slot_of(key), key, row);
+  build_value_row_key(0, slot_of(key), key, row);
   codec::encode(value, record);
   const rocksdb::WriteOptions write;
-  REQUIRE(database.db().Put(write, &generation->family(), row, record).ok());
+  REQUIRE(database.db().Put(write, &generation->column_family(), row, record).ok());
 }
 
 TEST_CASE("a node whose data differs from that of the others stops, and does not start again",

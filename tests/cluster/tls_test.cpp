@@ -79,12 +79,12 @@ class TlsClient {
     const auto fault = context_.load({{"cert", made.certificate("client")},
                                       {"key", made.key("client")},
                                       {"ca", made.certificate("ca")}},
-                                     tls::Role::kClient, tls::Verify::kYes);
+                                     tls::Role::kClient, tls::PeerVerification::kYes);
     if (fault) throw std::runtime_error(fault->path + ": " + fault->what);
-    SSL_CTX_set_max_proto_version(context_.native(), version);
+    SSL_CTX_set_max_proto_version(context_.native_handle(), version);
     session_ = std::make_unique<tls::Session>(context_, "localhost");
     std::size_t end = 0;
-    (void)session_->open({}, input_, end);
+    (void)session_->decrypt({}, input_, end);
     while (!session_->is_established()) {
       flush();
       read_more();
@@ -94,7 +94,7 @@ class TlsClient {
 
   void send(const Arguments& arguments) { send_raw(Client::encoded(arguments)); }
   void send_raw(std::string bytes) {
-    if (!session_->seal(bytes)) throw ConnectionError(session_->problem());
+    if (!session_->encrypt(bytes)) throw ConnectionError(session_->failure_reason());
     socket_.send_raw(bytes);
   }
   [[nodiscard]] std::string receive() {
@@ -129,16 +129,16 @@ class TlsClient {
 
  private:
   void flush() {
-    socket_.send_raw(session_->output());
-    session_->output().clear();
+    socket_.send_raw(session_->pending_output());
+    session_->pending_output().clear();
   }
   void read_more() {
     const std::string sealed = socket_.receive_bytes();
     const std::size_t before = input_.size();
     std::size_t end = before;
-    const auto status = session_->open(sealed, input_, end);
+    const auto status = session_->decrypt(sealed, input_, end);
     input_.resize(end);
-    if (status == tls::Session::Status::kFailed) throw ConnectionError(session_->problem());
+    if (status == tls::Session::Status::kFailed) throw ConnectionError(session_->failure_reason());
     if (status == tls::Session::Status::kClosed && end == before) throw ConnectionError("closed");
   }
 

@@ -91,7 +91,7 @@ class TransactionLoad {
   [[nodiscard]] test::FamilyType type_of(const std::string& family) const;
   void run(Recorder& recorder);
   [[nodiscard]] bool draws_script(Recorder& recorder) const {
-    return script::kIsAvailable && recorder.random.chance(125);
+    return script::kIsLuaAvailable && recorder.random.chance(125);
   }
   void perform(Recorder& recorder, const Script& script);
   void watch_and_write(Recorder& recorder, const Script& script);

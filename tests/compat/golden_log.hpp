@@ -28,13 +28,13 @@ class GoldenReplica final : private Batch {
   [[nodiscard]] std::string apply(const raft::Entry& entry) {
     const Result<std::vector<Outcome>> outcomes = machine_.apply(*this, {entry}, {});
     if (!outcomes) return outcomes.error().text;
-    machine_.committed();
+    machine_.on_batch_visible();
     const Outcome& outcome = outcomes->at(0);
     return "rows " + std::to_string(commit()) + ", digest " +
-           std::to_string(machine_.digests().read().back().hash) + ", steps " +
-           std::to_string(machine_.applied_steps()) + ", outcome " +
+           std::to_string(machine_.digests().recent_digests().back().hash) + ", steps " +
+           std::to_string(machine_.total_work_steps()) + ", outcome " +
            std::to_string(static_cast<int>(outcome.kind)) + " " +
-           std::to_string(wire_number_of(outcome)) + ", reply " + outcome.reply;
+           std::to_string(encode_integer_or_detail(outcome)) + ", reply " + outcome.reply;
   }
 
  private:
@@ -51,21 +51,22 @@ class GoldenReplica final : private Batch {
     changes_[std::string(key)] = value;
   }
   void erase(std::string_view key) override { changes_[std::string(key)].reset(); }
-  void undo() override { changes_.clear(); }
+  void roll_back() override { changes_.clear(); }
 
   // Returns a hash of the changes. It leaves out the version of the state's record, which is a matter of
   // each node.
   std::uint64_t commit() {
     std::uint64_t hash = kFnv1aOffsetBasis;
     for (const auto& [key, value] : changes_) {
-      hash = fnv1a(key + (value ? "=" + value->substr(key == kDataStateKey ? 2 : 0) : "-"), hash);
+      hash = fnv1a(key + (value ? "=" + value->substr(key == kMachineStateRowKey ? 2 : 0) : "-"),
+                   hash);
       rows_[key] = value;
     }
     changes_.clear();
     return hash;
   }
 
-  KeyValueMachine machine_;
+  KeyValueStateMachine machine_;
   Rows rows_;
   Rows changes_;
 };

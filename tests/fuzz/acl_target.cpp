@@ -22,23 +22,25 @@ using UserRequest = std::vector<std::string_view>;
 void check_stored(const acl::User& user) {
   const std::vector<std::string> rules = acl::rules_of(user);
   acl::User again;
-  check(!acl::change_user(again, UserRequest(rules.begin(), rules.end())),
+  check(!acl::apply_user_rules(again, UserRequest(rules.begin(), rules.end())),
         "a stored user can't be read");
   check(acl::rules_of(again) == rules, "a stored user is another one");
 }
 
 void check_requests(const acl::User& user, const std::vector<UserRequest>& requests) {
   const Permissions own(user.selectors, kv::commands());
-  const std::optional<Permissions> sent = Permissions::from_text(own.text(), kv::commands());
-  check(sent && sent->text() == own.text(), "the permissions of a script can't be read");
+  const std::optional<Permissions> sent =
+      Permissions::from_rules_text(own.rules_text(), kv::commands());
+  check(sent && sent->rules_text() == own.rules_text(),
+        "the permissions of a script can't be read");
   for (const UserRequest& request : requests) {
     const Command* command = resolve_subcommand(find_command(kv::commands(), request[0]), request);
-    if (command == nullptr || !arity_fits(*command, request.size())) continue;
-    const Verdict verdict = own.check(*command, request);
-    const Verdict in_script = sent->check(*command, request);
-    check(verdict.denial == in_script.denial && verdict.argument == in_script.argument,
+    if (command == nullptr || !has_valid_arity(*command, request.size())) continue;
+    const AclCheckResult verdict = own.check(*command, request);
+    const AclCheckResult in_script = sent->check(*command, request);
+    check(verdict.denial == in_script.denial && verdict.argument_index == in_script.argument_index,
           "a script may do something else than its user");
-    check(verdict.argument < request.size(), "an argument was refused that does not exist");
+    check(verdict.argument_index < request.size(), "an argument was refused that does not exist");
     check(!own.allows_everything() || verdict.is_allowed(), "all is allowed, but not this");
   }
 }
@@ -59,7 +61,8 @@ void acl(std::string_view input) {
     }
     const std::vector<std::string> before = acl::rules_of(user);
     const bool is_wrong =
-        acl::change_user(user, UserRequest{line}, acl_name_check(kv::commands())).has_value();
+        acl::apply_user_rules(user, UserRequest{line}, make_acl_name_check(kv::commands()))
+            .has_value();
     check(!is_wrong || acl::rules_of(user) == before, "a wrong rule has changed the user");
   }
   check_stored(user);

@@ -39,7 +39,7 @@ void read_records(std::string_view bytes) {
     const std::size_t before = bytes.size();
     if (backup::take_record(bytes, record) != backup::ParseStatus::kRecord) return;
     check(bytes.size() < before, "a record without bytes");
-    check(record.database < backup::kDatabases, "an impossible database");
+    check(record.database < backup::kMaxDatabaseCount, "an impossible database");
     std::string written;
     backup::append_record(record, written);
     std::string_view rest = written;
@@ -60,8 +60,8 @@ void backup_file(std::string_view input) {
   if (input[0] == 'r') read_records(rest.view());
   if (input[0] != 'p') return;
   for (const unsigned version : {14U, 80U}) {
-    dump_payloads::Input payload(rest.view(), 1 << 16);
-    (void)dump_payloads::is_valid(payload, rest.view().size(), version, 1 << 16);
+    dump_payloads::PayloadReader payload(rest.view(), 1 << 16);
+    (void)dump_payloads::is_valid_payload(payload, rest.view().size(), version, 1 << 16);
   }
 }
 

@@ -53,7 +53,7 @@ struct Options {
 // ---- The node -----------------------------------------------------------------------------------
 
 struct Group {
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   tests::MemoryMap map;
   std::vector<raft::Entry> log;  // entry i has index i + 1
   std::vector<Outcome> outcomes;
@@ -65,7 +65,7 @@ struct Group {
     DirectBatch batch(map);
     const auto applied = machine.apply(batch, {from, from + static_cast<std::ptrdiff_t>(count)});
     check(static_cast<bool>(applied), "what was proposed can't be applied");
-    machine.committed();
+    machine.on_batch_visible();
     outcomes.insert(outcomes.end(), applied->begin(), applied->end());
     return outcomes.back();
   }
@@ -93,15 +93,15 @@ class Node final : public tests::FakeStore {
       : options_(options), chance_(chance), clock_ms_(clock_ms) {}
 
   [[nodiscard]] const RoutingTable& routing() const override {
-    static const RoutingTable kThree(founding_map(3));
+    static const RoutingTable kThree(initial_shard_map(3));
     return options_.many_shards ? kThree : FakeStore::routing();
   }
-  [[nodiscard]] bool forwards(bool follows_moved) const override {
+  [[nodiscard]] bool forwards_to_leader(bool follows_moved) const override {
     return options_.many_shards && !follows_moved;
   }
-  WriteMark propose(GroupId id, Operation operation, Waiter& waiter) override {
+  WriteTicket propose(GroupId id, Operation operation, Waiter& waiter) override {
     if (options_.refusals && chance_.one_in(4)) {
-      waiter.failed(Refusal::kNotLeader);
+      waiter.on_failed(Refusal::kNotLeader);
       return {};
     }
     operation.time_ms = time_ms_ += chance_.below(3);
@@ -112,28 +112,29 @@ class Node final : public tests::FakeStore {
     group.waiters.push_back(&waiter);
     return {index};
   }
-  [[nodiscard]] bool readable(GroupId id, WriteMark after, bool) override {
+  [[nodiscard]] bool can_read_now(GroupId id, WriteTicket after, bool) override {
     if (options_.lease_comes_and_goes && chance_.one_in(2)) return false;
     return applied(id) >= after.index;
   }
-  void read(GroupId id, WriteMark after, bool, Waiter& waiter) override {
-    if (options_.refusals && chance_.one_in(4)) return waiter.failed(Refusal::kNoQuorum);
+  void notify_when_readable(GroupId id, WriteTicket after, bool, Waiter& waiter) override {
+    if (options_.refusals && chance_.one_in(4)) return waiter.on_failed(Refusal::kNoQuorum);
     reads_.push_back({id, after.index, &waiter});
   }
-  [[nodiscard]] const OrderedMap& cached(GroupId id) const override {
+  [[nodiscard]] const OrderedMap& cached_rows(GroupId id) const override {
     if (!options_.cold_memory) return groups_[id].map;
     cold_.emplace(groups_[id].map, Lookup::kNotInMemory, 2, chance_);
     return *cold_;
   }
-  [[nodiscard]] const DatabaseNumbers& databases(GroupId id) const override {
-    return groups_[id].machine.databases();
+  [[nodiscard]] const DatabaseStorageNumbers& database_numbers(GroupId id) const override {
+    return groups_[id].machine.database_numbers();
   }
-  void read_from_disk(GroupId id, DiskRead, std::function<void(const OrderedMap&)> work) override {
+  void read_from_disk(GroupId id, DiskReadKind,
+                      std::function<void(const OrderedMap&)> work) override {
     disk_reads_.emplace_back(id, std::move(work));
   }
   void post(std::function<void()> work) override { posted_.push_back(std::move(work)); }
   // Nothing changes here, so time passes until the request gives up.
-  void await_change(GroupId, std::function<void()> work) override {
+  void run_on_shard_change(GroupId, std::function<void()> work) override {
     clock_ms_ += kv::Limits{}.max_retry_ms / 3;
     post(std::move(work));
   }
@@ -141,10 +142,10 @@ class Node final : public tests::FakeStore {
                                          bool) const override {
     return "REFUSED " + std::to_string(slot.value_or(0));
   }
-  [[nodiscard]] bool disk_is_full(GroupId) const override {
+  [[nodiscard]] bool is_disk_full(GroupId) const override {
     return options_.tight && chance_.one_in(8);
   }
-  void administer(AdminRequest, std::function<void(CallReply)> done) override {
+  void send_admin_request(AdminRequest, std::function<void(CallReply)> done) override {
     posted_.emplace_back(
         [done = std::move(done)] { done(tests::call_reply(CallStatus::kAccepted)); });
   }
@@ -184,7 +185,7 @@ class Node final : public tests::FakeStore {
     raft::Entry& entry = group.log[group.outcomes.size()];
     if (lost) entry = {Term{1}, entry.index, raft::EntryType::kNoOp, nullptr};
     const Outcome outcome = group.apply(1);
-    lost ? waiter.failed(Refusal::kUnknown) : waiter.done(outcome);
+    lost ? waiter.on_failed(Refusal::kUnknown) : waiter.on_done(outcome);
     return true;
   }
   bool read_next() {
@@ -193,7 +194,7 @@ class Node final : public tests::FakeStore {
     if (found == reads_.end()) return false;
     Waiter& waiter = *found->waiter;
     reads_.erase(found);
-    waiter.readable();
+    waiter.on_readable();
     return true;
   }
   bool finish_disk_read() {
@@ -228,7 +229,7 @@ class FuzzedServer final : public tests::FixedServer {
   std::size_t kill_sessions(const std::function<bool(const Session&)>&, Session&) override {
     return 0;
   }
-  void pause_changed() override { access.unpause(); }
+  void on_pause_changed() override { access.unpause(); }
 };
 
 class Host final : public ConnectionHost {
@@ -268,14 +269,14 @@ class Server {
     while (moved) {
       const std::size_t before = input_.size();
       const bool was_paused = connection_.is_paused();  // for a leader
-      connection_.pause_changed();
+      connection_.on_pause_changed();
       turn();
       moved = host_.node.step() || was_paused || input_.size() != before ||
               !connection_.output().empty();
       send();
     }
-    check(connection_.idle(), "a request waits for ever");
-    check(connection_.closing() || connection_.needs_input(), "bytes wait for ever");
+    check(connection_.is_idle(), "a request waits for ever");
+    check(connection_.is_closing() || connection_.needs_input(), "bytes wait for ever");
     return sent_;
   }
   [[nodiscard]] const Host& host() const { return host_; }
@@ -291,11 +292,11 @@ class Server {
   // The read buffer is another one each time: nothing may be kept that looks into it.
   void turn() {
     const Exact buffer(input_);
-    const std::size_t used = connection_.consume(buffer.view());
+    const std::size_t used = connection_.process_input(buffer.view());
     check(used <= input_.size(), "more was consumed than there is");
     input_.erase(0, used);
     constexpr std::size_t kLongestReply = 1 << 18;
-    check(connection_.output().size() < Requests::Replies::kBlockSizeBytes + kLongestReply,
+    check(connection_.output().size() < InFlightRequests::Replies::kBlockSizeBytes + kLongestReply,
           "the output outgrew its bound");
   }
   void send() {
@@ -490,7 +491,7 @@ std::size_t check_group(const Group& group, const kv::Limits& limits) {
   if (!other.log.empty()) (void)other.apply(other.log.size());
   check(other.map.bytes == group.map.bytes && other.outcomes == group.outcomes,
         "two replicas differ");
-  KeyValueMachine fresh;
+  KeyValueStateMachine fresh;
   const Result<MachineState> state = fresh.restore(group.map);
   check(static_cast<bool>(state), "the state can't be read");
   // The rows of databases that were emptied may remain.
@@ -499,8 +500,8 @@ std::size_t check_group(const Group& group, const kv::Limits& limits) {
       const char kind = row.first[0];
       if (kind != prefix && kind != prefix + 1) return false;
       const auto place =
-          parse_value_key(prefix == kExpiryPrefix ? value_key_of(row.first) : row.first);
-      return place && state->databases.database_of(place->number);
+          parse_value_row_key(prefix == kExpiryPrefix ? value_row_key_of(row.first) : row.first);
+      return place && state->databases.find_by_storage_number(place->database_number);
     }));
   };
   check(state->key_count == rows(kValuePrefix), "the count of keys is wrong");

@@ -31,7 +31,7 @@ class DirectBatch final : public Batch {
     keep(key);
     map_.bytes.erase(std::string(key));
   }
-  void undo() override {
+  void roll_back() override {
     for (auto& [key, value] : before_) {
       map_.bytes.erase(key);
       if (value) map_.bytes[key] = *value;

@@ -165,7 +165,7 @@ void write_refused_seeds() {
   write_seed("refused_entry_in_a_frame", 'f',
              frame_with(raft::AppendEntries{Index{41}, Term{6}, Index{40}, 3, {}, {typeless}}));
   std::string newer = codec::encode(kShardMap);
-  newer[1] = kRecordVersion + 1;  // behind the tag of field 1, the version
+  newer[1] = kNewestRecordVersion + 1;  // behind the tag of field 1, the version
   write_seed("refused_version", 's', newer);
 }
 

@@ -17,7 +17,8 @@ void glob(std::string_view input) {
   const Exact text(input.substr(std::min(end + 1, input.size())));
   std::string literal;
   for (const char c : text.view()) (literal += '\\') += c;
-  for (const Case letter_case : {Case::kSensitive, Case::kInsensitive}) {
+  for (const CaseSensitivity letter_case :
+       {CaseSensitivity::kSensitive, CaseSensitivity::kInsensitive}) {
     const bool matches = glob_matches(pattern.view(), text.view(), letter_case);
     check(glob_matches(literal, text.view(), letter_case), "escaped, a text must match itself");
     check(glob_matches("*", text.view(), letter_case), "a star must match anything");

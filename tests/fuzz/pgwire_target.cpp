@@ -81,7 +81,7 @@ inline std::vector<Message> messages_in(std::string_view stream) {
 // ---- Claims
 
 inline bool is_read_as(std::string_view bytes, const FirstPacket& expected) {
-  const FirstPacket read = pgwire::first_packet(Exact(bytes).view());
+  const FirstPacket read = pgwire::parse_first_packet(Exact(bytes).view());
   return read.kind == expected.kind && read.size_bytes == expected.size_bytes &&
          read.version == expected.version && read.parameters == expected.parameters &&
          read.cancel_key == expected.cancel_key;
@@ -95,9 +95,10 @@ inline void check_first_packet(std::string_view input, Chance& chance) {
   check(is_read_as(own, packet), "a packet depends on the bytes after it");
   check(is_read_as(own.substr(0, chance.below(own.size())), {}), "a part is not incomplete");
   if (packet.kind == Kind::kCancel) {
-    check(pgwire::cancel(packet.cancel_key) == own, "a cancel request changes when it is written");
+    check(pgwire::encode_cancel_request(packet.cancel_key) == own,
+          "a cancel request changes when it is written");
   } else if (packet.kind == Kind::kStartup) {
-    const std::string again = pgwire::startup(packet.parameters, packet.version);
+    const std::string again = pgwire::encode_startup_message(packet.parameters, packet.version);
     packet.size_bytes = again.size();  // without repeated names
     check(is_read_as(again, packet), "a startup changes when it is written");
   }
@@ -106,14 +107,14 @@ inline void check_first_packet(std::string_view input, Chance& chance) {
 inline void check_scanner(std::string_view stream, std::size_t longest_piece, Chance& chance) {
   const std::size_t kept_bytes = chance.one_in(2) ? stream.size() : chance.below(16);
   const std::vector<Message> messages = messages_in(stream);
-  pgwire::Scanner scanner(kept_bytes);
+  pgwire::MessageScanner scanner(kept_bytes);
   auto next = messages.begin();
   std::size_t received = 0;
   for (const std::string_view piece : cut(stream, longest_piece, chance)) {
     const Exact exact(piece);
     received += piece.size();
     std::string_view rest = exact.view();
-    for (; scanner.next(rest); ++next) {
+    for (; scanner.read_next_message(rest); ++next) {
       check(next != messages.end() && next->end == received - rest.size(), "a wrong boundary");
       check(scanner.type() == next->type, "a wrong type");
       check(scanner.body() == next->body.substr(0, kept_bytes), "a wrong body");
@@ -129,17 +130,18 @@ inline void check_scanner(std::string_view stream, std::size_t longest_piece, Ch
 
 // Errors quote names that a client has chosen.
 inline void check_error(std::string_view text) {
-  const std::string error = pgwire::error("FATAL", "28000", text);
+  const std::string error = pgwire::encode_error_or_notice("FATAL", "28000", text);
   const std::vector<Message> messages = messages_in(error);
   check(messages.size() == 1 && messages[0].end == error.size(), "an error is not one message");
   const std::string_view body = messages[0].body;
   check(std::ranges::count(body, '\0') == 5, "a text has added a field");
-  check(pgwire::field_of(body, 'C') == "28000", "a text has changed the code");
-  check(pgwire::field_of(body, 'M') == text.substr(0, text.find('\0')), "the text has changed");
+  check(pgwire::find_error_field(body, 'C') == "28000", "a text has changed the code");
+  check(pgwire::find_error_field(body, 'M') == text.substr(0, text.find('\0')),
+        "the text has changed");
 }
 
 inline void check_field(std::string_view body) {
-  const std::string field(pgwire::field_of(Exact(body).view(), 'M'));
+  const std::string field(pgwire::find_error_field(Exact(body).view(), 'M'));
   const std::string fields = '\0' + std::string(body);
   check(field.empty() || fields.find('\0' + ('M' + field) + '\0') != std::string::npos,
         "a field is not in the message");

@@ -80,7 +80,7 @@ void check_value(std::string_view, const Frame& frame) {
 void check_value(std::string_view, const CallRequest& request) {
   if (!request.admin) return;
   check(request.admin->action >= AdminAction::kLeave &&
-            request.admin->action <= AdminAction::kNoteBackup,
+            request.admin->action <= AdminAction::kRecordBackup,
         "an action that is none");
 }
 void check_value(std::string_view, const CallReply& reply) {
@@ -178,7 +178,7 @@ void apply(std::string_view input) {
 // The bytes where a state machine keeps its own records.
 void restore(std::string_view input) {
   for (const std::string_view key : {kSystemStateKey, kMembershipKey, kShardMapKey}) {
-    SystemMachine machine;
+    SystemStateMachine machine;
     tests::MemoryMap map;
     map.bytes[std::string(key)] = input;
     const Result<MachineState> state = machine.restore(map);
@@ -208,8 +208,8 @@ constexpr std::array kReaders = {
     Reader{'n', &snapshot_frame},
     Reader{'p', &there_and_back<SnapshotReply, &codec::decode_snapshot_reply>},
     Reader{'w', &rows},
-    Reader{'k', &apply<KeyValueMachine>},
-    Reader{'y', &apply<SystemMachine>},
+    Reader{'k', &apply<KeyValueStateMachine>},
+    Reader{'y', &apply<SystemStateMachine>},
     Reader{'r', &restore},
 };
 

@@ -58,8 +58,10 @@ void restore_value(std::string_view input) {
   Replica replica;
   if (!change(replica, {"restore", "a", "0", payload})) return;
   const std::string dump = text_of(replica.run({"dump", "a"}));
-  const auto type = backup::RdbElementReader::type_of(static_cast<std::uint8_t>(input[0]), 0);
-  if (dump.empty() && type == backup::Type::kExpiringHash) return;  // all its fields have expired
+  const auto type =
+      backup::RdbElementReader::collection_type_of(static_cast<std::uint8_t>(input[0]), 0);
+  if (dump.empty() && type == backup::RecordType::kExpiringHash)
+    return;  // all its fields have expired
   check(!dump.empty(), "a value that was restored does not exist");
   check(change(replica, {"restore", "b", "0", dump}), "a value can't be restored again");
   check(text_of(replica.run({"dump", "b"})) == dump, "a value is another after its second RESTORE");

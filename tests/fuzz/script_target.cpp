@@ -81,7 +81,7 @@ std::string script_of(std::string_view input) {
 }
 
 // Any reply is well-formed, so this one is, too.
-class Echo final : public script::Commands {
+class Echo final : public script::ScriptHost {
  public:
   bool call(std::span<const std::string_view> args, resp::Protocol protocol,
             std::string& reply) override {
@@ -93,7 +93,7 @@ class Echo final : public script::Commands {
 };
 
 struct Result {
-  script::Stop stopped;
+  script::StopReason stopped;
   std::string reply;
   bool operator==(const Result&) const = default;
 };
@@ -105,7 +105,7 @@ Result run(script::Interpreter& lua, std::string_view body, std::string_view arg
   resp::Writer writer(reply, resp::Protocol::kResp3);
   script::Limits limits;
   limits.steps = 30'000;  // enough for 2 MB of texts
-  const script::Stop stopped =
+  const script::StopReason stopped =
       lua.run({sha1_hex(body), body, args, args}, limits, commands, writer);
   return {stopped, reply};
 }
@@ -124,7 +124,7 @@ void script(std::string_view input) {
   check(run(second, body, input) == result, "two interpreters disagree");
   check(run(first, body, input) == result, "a script that is known gives another result");
   check(run(first, kProbe, "") == untouched, "a script has left something");
-  if (result.stopped != script::Stop::kNone) {
+  if (result.stopped != script::StopReason::kNone) {
     return check(result.reply.empty(), "a script that was stopped has replied");
   }
   resp::ReplyParser parser(resp::Limits::none());

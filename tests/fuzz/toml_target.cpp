@@ -22,8 +22,8 @@ namespace seshat::fuzz {
 namespace {
 
 using Action = CommandLine::Action;
-using config::Key;
-using config::KeyType;
+using config::SettingDefinition;
+using config::SettingType;
 
 // One file for all runs of this process.
 class ConfigFile {
@@ -66,23 +66,23 @@ void check_problem(const Problem& problem, const std::string& path, std::size_t 
   check_text(problem);
 }
 
-// A value that a flag can't give: a list that fill_derived() made of nothing.
-bool is_derived_list(const Key& key, const Config& config) {
-  return key.type == KeyType::kMembers && config.cluster.initial_members.size() <= 1;
+// A value that a flag can't give: a list that fill_derived_settings() made of nothing.
+bool is_derived_list(const SettingDefinition& key, const Config& config) {
+  return key.type == SettingType::kMembers && config.cluster.initial_members.size() <= 1;
 }
 
 void give_again_by_flags(const Config& config) {
   Arguments flags = {"--check-config"};
-  for (const Key& key : config::keys()) {
+  for (const SettingDefinition& key : config::setting_definitions()) {
     const config::Value value = key.get(config);
     if (value == key.get(Config{}) || is_derived_list(key, config)) continue;
     const auto* text = std::get_if<std::string>(&value);
     flags.push_back("--" + std::string(key.path) + "=" +
-                    (text != nullptr ? *text : config::show(value)));
+                    (text != nullptr ? *text : config::format_value(value)));
   }
   const CommandLine again = parse_command_line(flags, {});
   check(again.problems.empty(), "what was valid is not when flags give it");
-  for (const Key& key : config::keys()) {
+  for (const SettingDefinition& key : config::setting_definitions()) {
     if (is_derived_list(key, config)) continue;
     check(key.get(again.config) == key.get(config), "a flag gives another value");
   }

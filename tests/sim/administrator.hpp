@@ -197,8 +197,9 @@ inline std::optional<MemberState> Administrator::wanted(NodeId node) const {
 // As known to the leader of the system group; null: there is no leader, or no record yet.
 inline const Membership* Administrator::record() {
   const Process* system = cluster_.leading(kSystemGroup);
-  if (system == nullptr || !system->node().parts().cluster.membership().record()) return nullptr;
-  return &system->node().parts().cluster.membership();
+  if (system == nullptr || !system->node().components().cluster.membership().record())
+    return nullptr;
+  return &system->node().components().cluster.membership();
 }
 
 inline void Administrator::step() {
@@ -212,7 +213,7 @@ inline void Administrator::step() {
 
 // While a disk is lost, no other voter may leave: the remaining ones might be no majority.
 inline void Administrator::bring(NodeId node, const Membership& membership) {
-  const std::optional<MemberState> state = membership.state(node);
+  const std::optional<MemberState> state = membership.member_state(node);
   const bool is_out = !state || state == MemberState::kRemoved;
   if (wiped_ == node && scenario_.auto_joins) {  // it needs no help
     const bool has_returned = !is_out && membership.record()->members.at(node).incarnation ==
@@ -227,8 +228,8 @@ inline void Administrator::bring(NodeId node, const Membership& membership) {
   if (is_out) {
     const Cluster::Place& place = cluster_.at(node);
     // A founder that the others never heard from may not know that it was removed.
-    const bool founded =
-        place.machine.was_started() && !place.machine.disk.written().identity.origin.joins();
+    const bool founded = place.machine.was_started() &&
+                         !place.machine.disk.written().identity.origin.has_join_address();
     const bool was_removed =
         state && (founded || membership.record()->members.at(node).incarnation ==
                                  place.machine.incarnation(scenario_.seed));
@@ -284,7 +285,7 @@ inline bool Administrator::done() {
   const Membership* membership = record();
   if (membership == nullptr || wiped_) return false;
   for (std::size_t i = 1; i <= scenario_.nodes; ++i) {
-    const std::optional<MemberState> state = membership->state(NodeId{i});
+    const std::optional<MemberState> state = membership->member_state(NodeId{i});
     const bool is_out = !state || state == MemberState::kRemoved;
     if (is_out ? wanted(NodeId{i}).has_value() : state != wanted(NodeId{i})) return false;
   }
@@ -328,11 +329,11 @@ inline bool Administrator::is_settled(GroupId group) {
   if (group > kFirstDataGroup) {
     const Process* system = cluster_.leading(kSystemGroup);
     const Placement* placement =
-        system == nullptr ? nullptr : &system->node().parts().cluster.placement();
-    if (placement == nullptr || !placement->map() || !placement->is_placed(group) ||
-        !placement->map()->leaving.empty())
+        system == nullptr ? nullptr : &system->node().components().cluster.placement();
+    if (placement == nullptr || !placement->shard_map() || !placement->is_placed(group) ||
+        !placement->shard_map()->leaving.empty())
       return false;
-    wanted = {placement->map_entry(group)->replicas, {}, {}};
+    wanted = {placement->shard_map_entry(group)->replicas, {}, {}};
     const std::size_t count = std::min<std::size_t>(voters_.size(), scenario_.replication_factor);
     if (wanted.voters.size() != count || !std::ranges::includes(voters_, wanted.voters))
       return false;

@@ -26,17 +26,18 @@ class CachedValues {
  public:
   // At the end of an iteration. `group`: what the process has applied of this shard.
   void look(Node& node, GroupId shard, const GroupImage& group) {
-    const std::uint64_t replica = node.store().replica_number(shard);
+    const std::uint64_t replica = node.store().replica_generation(shard);
     if (std::exchange(replica_number_, replica) != replica || replica == 0) has_read_ = false;
-    if (!node.store().reports().report_changed_keys(shard)) return;
-    const ChangedKeys changed = node.store().reports().take_changed_keys(shard);
-    has_read_ = has_read_ && !changed.has_all();
+    if (!node.store().key_change_reports().start_tracking_changed_keys(shard)) return;
+    const ChangedKeys changed = node.store().key_change_reports().take_changed_keys(shard);
+    has_read_ = has_read_ && !changed.all_keys_changed();
     for (const auto& [key, index] : changed.keys()) forgotten_.insert(key);
     // The disk may be ahead of the node, which then reports the latest changes later.
-    const bool is_known = node.parts().groups.replica(shard).raft().last_applied() == group.applied;
+    const bool is_known =
+        node.components().groups.replica(shard).raft().last_applied() == group.applied;
     if (!is_known || ++looks_ % kLooksForEachRead != 0) return;
     Rows now = rows_of(shard, group.records);
-    if (has_read_) check(node.parts().cluster.id(), now);
+    if (has_read_) check(node.components().cluster.id(), now);
     cached_ = std::move(now);
     forgotten_.clear();
     has_read_ = true;
@@ -54,10 +55,10 @@ class CachedValues {
     Rows rows;
     for (auto row = records.lower_bound(std::string(1, kValuePrefix)); row != records.end();
          ++row) {
-      const auto place = parse_value_key(row->first);
+      const auto place = parse_value_row_key(row->first);
       if (!place) break;
-      const auto database = state.databases.database_of(place->number);
-      if (database && !absent.has(unit_of(*database, slot_of(place->key))))
+      const auto database = state.databases.find_by_storage_number(place->database_number);
+      if (database && !absent.contains(key_unit_of(*database, slot_of(place->key))))
         rows[std::string(place->key)][row->first] = row->second;
     }
     return rows;

@@ -362,7 +362,7 @@ inline void Checks::look_at_members(const Group& group, NodeId node, const raft:
   const auto [index, members] = newest(group, group.views.at(node).changes);
   const bool founder = founders(group).is_voter(node) && !lost_.contains(node) &&
                        !(group.founders && raft.is_empty()) &&
-                       !disks_.at(node)->written().identity.origin.joins();
+                       !disks_.at(node)->written().identity.origin.has_join_address();
   must(raft.configuration_index() == index, "wrong members", [&, at = index] {
     return name(node) + " goes by entry " + std::to_string(raft.configuration_index().value) +
            ", its log says " + std::to_string(at.value);
@@ -612,18 +612,19 @@ inline void Checks::answered(NodeId node, GroupId id, Index index,
 // ---- State machines
 
 inline void Checks::apply(Group& group, GroupId id, const raft::Entry& entry) {
-  if (!group.machine && id == kSystemGroup) group.machine = std::make_unique<SystemMachine>();
-  if (!group.machine) group.machine = std::make_unique<KeyValueMachine>();
+  if (!group.machine && id == kSystemGroup) group.machine = std::make_unique<SystemStateMachine>();
+  if (!group.machine) group.machine = std::make_unique<KeyValueStateMachine>();
   ChangeBatch batch(group.records);
   const auto outcomes = group.machine->apply(batch, {entry});
   must(bool(outcomes), "apply", [&] { return outcomes ? "" : outcomes.error().text; });
-  const bool was_closed =
-      id != kSystemGroup &&
-      static_cast<KeyValueMachine&>(*group.machine).guard().current()->ownership->is_closed;
+  const bool was_closed = id != kSystemGroup && static_cast<KeyValueStateMachine&>(*group.machine)
+                                                    .access_state()
+                                                    .current()
+                                                    ->ownership->is_closed;
   change(group.records, batch.changes());
-  group.machine->committed();
+  group.machine->on_batch_visible();
   if (id != kSystemGroup && !was_closed)
-    group.closed_at_ms = static_cast<KeyValueMachine&>(*group.machine).time_ms();
+    group.closed_at_ms = static_cast<KeyValueStateMachine&>(*group.machine).applied_time_ms();
   group.states.push_back(hash_of(group.records));
   if (group.states.size() % 8 == 0) check_index_of(id, group.records);
 }
@@ -736,17 +737,20 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
   std::size_t ending = 0;
   std::size_t rows = 0;
   DatabaseStates counts;
-  for (std::uint32_t i = 0; i < kDatabases; ++i) counts[i] = {state.databases.number(i)};
+  for (std::uint32_t i = 0; i < kStandardDatabaseCount; ++i)
+    counts[i] = {state.databases.storage_number(i)};
   std::string row;
   for (const auto& [key, bytes] : records) {
-    const bool is_index = key[0] == kExpiryPrefix || key[0] == kNumberedExpiryPrefix;
-    const std::optional<ValueKeyParts> place = parse_value_key(is_index ? value_key_of(key) : key);
+    const bool is_index = key[0] == kExpiryPrefix || key[0] == kExpiryWithDatabasePrefix;
+    const std::optional<ValueRowKeyParts> place =
+        parse_value_row_key(is_index ? value_row_key_of(key) : key);
     if (!place) continue;
-    const std::optional<std::uint32_t> database = counts.database_of(place->number);
+    const std::optional<std::uint32_t> database =
+        counts.find_by_storage_number(place->database_number);
     if (!database) continue;  // it was emptied
-    if (const KeyUnit unit = unit_of(*database, static_cast<Slot>(place->position >> 48));
-        ownership.absent.has(unit)) {
-      must(ownership.role != Ownership::Role::kIdle && ownership.keys.has(unit), "move",
+    if (const KeyUnit unit = key_unit_of(*database, static_cast<Slot>(place->slot_and_hash >> 48));
+        ownership.absent.contains(unit)) {
+      must(ownership.role != Ownership::Role::kIdle && ownership.keys.contains(unit), "move",
            "a row was not purged");
       continue;
     }
@@ -757,13 +761,13 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
     const auto value = codec::decode_stored_value(bytes);
     must(bool(value), "records", "a value can't be read");
     if (!is_string(value->type)) check_collection(records, *value);
-    if (!may_expire(*value)) continue;
+    if (!has_expiry(*value)) continue;
     ++ending;
     if (value->expires_at_ms) ++counts[*database].expiring_count;
-    expiry_key(due_ms(*value), key, row);
+    build_expiry_row_key(expiry_index_time_ms(*value), key, row);
     must(records.contains(row), "expiry index", "a key that expires is not in the index");
   }
-  for (std::uint32_t i = 0; i < kDatabases; ++i) {
+  for (std::uint32_t i = 0; i < kStandardDatabaseCount; ++i) {
     must(counts[i] == database_state_of(state, i), "database",
          [&] { return "database " + std::to_string(i) + " has other keys than it counts"; });
   }
@@ -777,15 +781,15 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
 // It has as many elements as it counts, and a sorted set as many members as scores.
 inline void Checks::check_collection(const Records& records, const StoredValue& value) {
   const RecordMap rows(records);
-  collections::Collection collection(rows, value.data, collections::order_of(value.type));
+  collections::Collection collection(rows, value.data, collections::element_order_of(value.type));
   std::uint64_t elements = 0;
   const auto count = [&](const collections::Element&) { return ++elements, true; };
   (void)collection.visit(0, collection.size(), collections::Direction::kForward, count);
   const std::uint64_t members =
-      collection.members() != nullptr ? collection.members()->size() : elements;
+      collection.member_tree() != nullptr ? collection.member_tree()->size() : elements;
   must(!collection.failed() && elements == collection.size() && members == elements, "wrong count",
        [&] {
-         return "a " + std::string(name_of(value.type)) + " counts " +
+         return "a " + std::string(value_type_name(value.type)) + " counts " +
                 std::to_string(collection.size()) + " elements, and has " +
                 std::to_string(elements);
        });

@@ -420,7 +420,7 @@ inline void Cluster::break_connections(const std::vector<std::pair<NodeId, NodeI
 // The disk failed, or the node could not join. The process ends, and is started again.
 inline void Cluster::failed(NodeId id, const std::string& why) {
   trace(id, "fails: " + why);
-  const bool could_not_join = !process(id)->node().parts().cluster.membership().record();
+  const bool could_not_join = !process(id)->node().components().cluster.membership().record();
   must(could_not_join || why.starts_with("storage failure"), "node failed",
        "n" + std::to_string(id.value) + ": " + why);
   const std::uint64_t life = machine(id).lives;

@@ -114,7 +114,7 @@ inline Question ConsumerGroups::draw_create(Group& group) {
 inline Question ConsumerGroups::draw_add(Random& random) {
   const std::string element = "s" + std::to_string(++adds_) + draw_tail(random);
   std::vector<std::string> words = {"XADD", "log", "*", "element", element};
-  if (random.chance(200) && script::kIsAvailable) words = test::as_script(words);
+  if (random.chance(200) && script::kIsLuaAvailable) words = test::as_script(words);
   return {words, [this, element](const resp::Value* reply) {
             if (reply == nullptr) return void(perhaps_added_.insert(element));
             must(reply->kind == resp::Kind::kBulkString, "reply", "to XADD: " + reply->text);

@@ -89,13 +89,13 @@ class ChangeBatch final : public Batch {
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
-    return scan_with_changes(RecordMap(records_), change_finder_for(latest_), from, to, visit);
+    return scan_with_changes(RecordMap(records_), make_change_finder(latest_), from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
     latest_[std::string(key)] = std::string(value);
   }
   void erase(std::string_view key) override { latest_[std::string(key)] = std::nullopt; }
-  void undo() override { latest_.clear(); }
+  void roll_back() override { latest_.clear(); }
   [[nodiscard]] Changes changes() const { return {latest_.begin(), latest_.end()}; }
 
  private:
@@ -130,7 +130,7 @@ struct SnapshotImage {
 using SnapshotPtr = std::shared_ptr<const SnapshotImage>;
 
 inline MachineState state_of(GroupId group, const Records& records) {
-  const auto found = records.find(group == kSystemGroup ? kSystemStateKey : kDataStateKey);
+  const auto found = records.find(group == kSystemGroup ? kSystemStateKey : kMachineStateRowKey);
   if (found == records.end()) return {};
   const Result<MachineState> state = codec::decode_machine_state(found->second);
   must(bool(state), "records", "how far a state machine is can't be read");
@@ -220,7 +220,7 @@ inline std::uint64_t hash_of(const Records& records) {
 
 // Whether these are the rows of a replica that was moved away.
 inline bool is_dropped(const Records& records) {
-  if (records.size() != 1 || !records.contains(kDataStateKey)) return false;
+  if (records.size() != 1 || !records.contains(kMachineStateRowKey)) return false;
   const auto state = codec::decode_machine_state(records.begin()->second);
   return state && state->is_dropped;
 }

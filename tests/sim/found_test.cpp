@@ -13,9 +13,9 @@ namespace seshat {
 namespace {
 
 struct Heard final : Waiter {
-  void done(const Outcome&) override { text += "done "; }
-  void readable() override { text += "readable "; }
-  void failed(Refusal refusal) override {
+  void on_done(const Outcome&) override { text += "done "; }
+  void on_readable() override { text += "readable "; }
+  void on_failed(Refusal refusal) override {
     text += refusal == Refusal::kUnknown ? "unknown " : "refused ";
   }
   std::string text;
@@ -31,7 +31,7 @@ struct Lone final : Clock, LogStore, Transport, Applier, SnapshotSender, Leaders
     for (raft::Entry& entry : entries) to_apply.push_back(std::move(entry));
   }
   void send_snapshot(GroupId, NodeId) override {}
-  void leadership_changed(GroupId) override {}
+  void on_leadership_changed(GroupId) override {}
 
   [[nodiscard]] static raft::Config config() {
     raft::Config config;
@@ -45,9 +45,9 @@ struct Lone final : Clock, LogStore, Transport, Applier, SnapshotSender, Leaders
     replica.receive(raft::Message{NodeId{from}, NodeId{1}, Term{term}, std::move(body)});
   }
   void turn() {
-    replica.pump();
+    replica.process_ready();
     replica.on_synced(last_write);
-    replica.pump();
+    replica.process_ready();
   }
   void campaign() {
     while (replica.raft().role() != raft::Role::kPreCandidate) {

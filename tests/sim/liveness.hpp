@@ -31,17 +31,17 @@ class Liveness {
   void check_data() {
     expect_keys();
     world_.run_until(world_.now_us() + 20 * bound_us_,
-                     [this] { return !is_moving(checks_.map()); });
-    must(!is_moving(checks_.map()), "no progress",
+                     [this] { return !has_pending_key_moves(checks_.map()); });
+    must(!has_pending_key_moves(checks_.map()), "no progress",
          [this] { return "keys are still moving" + cluster_.states(); });
     expect_keys();
     expect(
         "no backup begins",
         [errors = errors_](Process& node, const Done& done) {
           node.with_store([=](ReplicatedStore& store) {
-            store.backups().begin([=, &store](const seshat::Result<BackupStart>& start) {
+            store.backups().begin_backup([=, &store](const seshat::Result<StartedBackup>& start) {
               if (!start) return (void)errors->insert(start.error().text);
-              store.backups().end(start->id);
+              store.backups().end_backup(start->id);
               done();
             });
           });

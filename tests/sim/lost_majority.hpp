@@ -30,8 +30,8 @@ class LostMajority final : private StorageObserver {
     const RecoveryPlan plan = make_plan();
     const std::map<GroupId, Records> before = replayed();
     write(plan);
-    const RoutingTable routing(
-        with_missing_groups(**read_shard_map(RecordMap(image_.groups.at(kSystemGroup).records))));
+    const RoutingTable routing(upgrade_legacy_shard_map(
+        **read_shard_map(RecordMap(image_.groups.at(kSystemGroup).records))));
     const Contents kept = compare(plan, before, replayed(), routing);
     start();
     expect_served(kept);
@@ -50,7 +50,7 @@ class LostMajority final : private StorageObserver {
 
   [[nodiscard]] RecoveryPlan make_plan() {
     std::deque<RecordMap> rows;
-    Survivor survivor{image_.identity, {}};
+    SurvivingNode survivor{image_.identity, {}};
     for (const auto& [id, group] : image_.groups) {
       raft::Restored log;
       log.hard_state = group.hard_state;
@@ -70,7 +70,7 @@ class LostMajority final : private StorageObserver {
     for (const auto& [id, group] : image_.groups) {
       if (id == kSystemGroup || is_dropped(group.records)) continue;
       Records& records = shards[id] = group.records;
-      KeyValueMachine machine;
+      KeyValueStateMachine machine;
       must(bool(machine.restore(RecordMap(records))), "recovery", "a shard can't be read");
       for (Index index = group.applied + 1; index <= group.last_index(); index = index + 1) {
         ChangeBatch batch(records);
@@ -89,7 +89,7 @@ class LostMajority final : private StorageObserver {
       mutation.log.push_back({id, {0, raft::HardState{entry.term, {}, entry.index}, {entry}}});
       image_.change(mutation);
     }
-    for (const auto& [id, restart] : plan.restarts) {
+    for (const auto& [id, restart] : plan.recovered_groups) {
       GroupImage& group = image_.groups.at(id);
       const Index last = restart.state.applied_index;
       change(group.records, {restart.rows.begin(), restart.rows.end()});
@@ -101,7 +101,7 @@ class LostMajority final : private StorageObserver {
   [[nodiscard]] static std::optional<Contents> copy_in(const Records& records, KeyUnit unit) {
     const Ownership own = ownership_of(records);
     const bool is_complete = own.role == Ownership::Role::kKeeping || own.is_closed;
-    if (own.absent.has(unit) && !(is_complete && own.keys.has(unit))) return std::nullopt;
+    if (own.absent.contains(unit) && !(is_complete && own.keys.contains(unit))) return std::nullopt;
     KeySet keys;
     keys.append(unit);
     return contents_of(keys, records);
@@ -110,20 +110,20 @@ class LostMajority final : private StorageObserver {
   [[nodiscard]] Contents compare(const RecoveryPlan& plan, const std::map<GroupId, Records>& before,
                                  const std::map<GroupId, Records>& after,
                                  const RoutingTable& routing) const {
-    std::set<KeyUnit> units = {unit_of(scenario_.queue_database, 0)};
+    std::set<KeyUnit> units = {key_unit_of(scenario_.queue_database, 0)};
     for (std::uint64_t tag = 0; tag < Bank::kTags; ++tag) units.insert(slot_of(Bank::key("", tag)));
     Contents kept;
     for (const KeyUnit unit : units) {
       const Records& old = before.at(routing.shard_of(unit));
       std::optional<Contents> now = copy_in(after.at(routing.shard_of(unit)), unit);
       must(now.has_value(), "recovery", "a shard refuses its keys");
-      const bool is_lost = plan.losses.keys.has(unit);
+      const bool is_lost = plan.losses.keys.contains(unit);
       const bool has_locks =
-          old.lower_bound(std::string(1, kTransactionPrefix)) != old.lower_bound(kRefusalsKey);
+          old.lower_bound(std::string(1, kTransactionPrefix)) != old.lower_bound(kRefusalStateKey);
       must(is_lost ? now->empty() : has_locks || now == copy_in(old, unit), "recovery",
            "keys have changed");
       for (const auto& [id, other] : before) {
-        if (routing.find(id) == nullptr || copy_in(other, unit).value_or(Contents()).empty())
+        if (routing.find_group(id) == nullptr || copy_in(other, unit).value_or(Contents()).empty())
           continue;
         must(!is_lost && ownership_of(other).move <= ownership_of(old).move, "recovery",
              "shard " + std::to_string(id.value) + " had a newer copy of unit " +
@@ -136,7 +136,7 @@ class LostMajority final : private StorageObserver {
       if (key.find(" account{") != key.npos) sum += std::stoll(value.substr(2));
     }
     must(sum == 0 || !has_whole_logs_ || plan.losses.includes_old_data() ||
-             !plan.losses.torn.empty(),
+             !plan.losses.torn_commands.empty(),
          "recovery", "the accounts have the sum " + std::to_string(sum) + ", without a warning");
     return kept;
   }
@@ -145,7 +145,7 @@ class LostMajority final : private StorageObserver {
 
   void start() {
     machine_.disk.replace(image_);
-    config_.client.on_follower = Config::OnFollower::kForward;
+    config_.client.on_follower = Config::FollowerRequestPolicy::kForward;
     auto storage = std::make_unique<SimulatedStorage>(
         SimulatedStorage::Environment{world_, scenario_, machine_.disk, machine_.snapshots, life_,
                                       *this},
@@ -153,7 +153,7 @@ class LostMajority final : private StorageObserver {
     auto node = Node::start(
         config_,
         {.storage = std::move(storage),
-         .connect = {},
+         .open_network = {},
          .clock = machine_.clock,
          .random = [random = world_.random(2)]() mutable { return random.next(); },
          .raft = scenario_.raft},
@@ -161,7 +161,8 @@ class LostMajority final : private StorageObserver {
     must(bool(node), "recovery", node ? "" : node.error().text);
     node_ = *std::move(node);
     sessions_.emplace(world_, node_->store());
-    run_until("the node does not serve", [this] { return node_->view().waits_for().empty(); });
+    run_until("the node does not serve",
+              [this] { return node_->view().startup_wait_reason().empty(); });
   }
 
   void run_until(const std::string& otherwise, const std::function<bool()>& is_done) {
@@ -172,10 +173,10 @@ class LostMajority final : private StorageObserver {
       bool is_due = false;
       world_.after(10 * kMillisecond, [&] { is_due = true; });
       world_.run_until(deadline_us + kSecond, [&] { return is_due; });
-      node_->drain();
+      node_->process_events();
       node_->tick();
       sessions_->turn();
-      node_->end_iteration();
+      node_->end_loop_iteration();
       sessions_->note_election(node_->check_pending_elections());
       if (node_->end_write_pause()) sessions_->resume_writes();
     }
@@ -200,7 +201,7 @@ class LostMajority final : private StorageObserver {
     }
     for (const GroupId id : node_->store().routing().shards()) {
       const Records& records = machine_.disk.written().groups.at(id).records;
-      must(contents_of(node_->store().routing().find(id)->keys(), records).size() ==
+      must(contents_of(node_->store().routing().find_group(id)->keys(), records).size() ==
                state_of(id, records).key_count,
            "recovery", "a shard has a wrong count of keys");
     }
@@ -211,10 +212,11 @@ class LostMajority final : private StorageObserver {
     run_until("a reshard does not end", [&] {
       if (status == CallStatus::kNotReady) {
         status.reset();
-        node_->store().administer({.action = AdminAction::kReshard, .node = {}, .shards = 1},
-                                  [&](const CallReply& reply) { status = reply.status; });
+        node_->store().send_admin_request(
+            {.action = AdminAction::kReshard, .node = {}, .shards = 1},
+            [&](const CallReply& reply) { status = reply.status; });
       }
-      return status && node_->store().routing().has_one_owner();
+      return status && node_->store().routing().is_unsharded_cluster();
     });
   }
 

@@ -64,7 +64,7 @@ class MultiShardLoad {
 };
 
 inline Question MultiShardLoad::draw(std::size_t client, Random& random) {
-  const std::uint64_t dice = random.below(script::kIsAvailable ? 100 : 70);
+  const std::uint64_t dice = random.below(script::kIsLuaAvailable ? 100 : 70);
   const std::uint64_t place = random.below(kShards);
   if (dice < 20) return draw_mset();
   if (dice < 45) return draw_mget();
@@ -146,7 +146,8 @@ inline Question MultiShardLoad::draw_call(std::uint64_t place) {
 
 inline void MultiShardLoad::read_all(const Ask& ask) {
   for (const auto& read : in_each_shard(Kind::kRead, "a")) note_read(read, ask({"GET", read.key}));
-  for (std::uint64_t place = 0; script::kIsAvailable && has_library_ && place < kShards; ++place) {
+  for (std::uint64_t place = 0; script::kIsLuaAvailable && has_library_ && place < kShards;
+       ++place) {
     const Question call = draw_call(place);
     const resp::Value reply = ask(call.words);
     call.heard(&reply);

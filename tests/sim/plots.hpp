@@ -359,7 +359,8 @@ inline Scenario draw_many_shards(std::uint64_t seed) {
                       : seed % 8 == 4 ? plot_detail::moves(random.fork(1), seed)
                       : seed % 8 == 2 ? plot_detail::liveness(random.fork(1), seed)
                                       : draw_one_shard(seed);
-  scenario.routing = RoutingTable(founding_map(scenario.moves_keys && random.chance(400) ? 1 : 3));
+  scenario.routing =
+      RoutingTable(initial_shard_map(scenario.moves_keys && random.chance(400) ? 1 : 3));
   if (random.chance(200) && !is_multi_shard && !scenario.permanent && !scenario.auto_joins)
     scenario.replication_factor = 1;
   if (!is_multi_shard) scenario.queue_database = static_cast<std::uint32_t>(random.between(1, 3));

@@ -1,6 +1,6 @@
 // One life of a node's process: a real Node (node.hpp), and the loop that server.hpp runs around it.
 //
-//   wake ──> node.drain(), tick() ──> clients' requests ──> node.end_iteration()
+//   wake ──> node.process_events(), tick() ──> clients' requests ──> node.end_loop_iteration()
 //
 // The node gets a simulated disk (storage.hpp), channel to its peers (streams.hpp) and clock
 // (machine.hpp). watch.hpp checks it after each step.
@@ -80,7 +80,7 @@ class Process {
   void begin_stop() {
     node_->store().post([this] { node_->begin_shutdown(); });
   }
-  [[nodiscard]] bool may_stop() const { return node_->may_stop() && storage_->idle(); }
+  [[nodiscard]] bool may_stop() const { return node_->is_ready_to_stop() && storage_->idle(); }
   void pause() { life_->pause(); }
   void resume() { life_->resume(); }
   // None of its events will run.
@@ -110,7 +110,7 @@ class Process {
   void flush();
   void tick();
   void look();
-  [[nodiscard]] bool is_stable() const { return tick_interval_ms_ > kTickIntervalMs; }
+  [[nodiscard]] bool is_stable() const { return tick_interval_ms_ > kMinTickIntervalMs; }
   void schedule_tick(std::uint64_t since_tick_ms);
   void wait_for_more();
   void notice_end();
@@ -173,14 +173,15 @@ inline Logger Process::logger() {
 
 inline NodeEnvironment Process::environment() {
   const Environment& with = environment_;
-  const NodeIdentity fresh{
-      machine_.id,
-      machine_.incarnation(with.scenario.seed),
-      {},
-      first_origin(founding_settings(config_)),
-      false,
-      {},
-      static_cast<std::uint32_t>(config_.joins() ? 1 : with.scenario.routing.shards().size())};
+  const NodeIdentity fresh{machine_.id,
+                           machine_.incarnation(with.scenario.seed),
+                           {},
+                           origin_from_settings(founding_settings(config_)),
+                           false,
+                           {},
+                           static_cast<std::uint32_t>(config_.has_join_address()
+                                                          ? 1
+                                                          : with.scenario.routing.shards().size())};
   auto storage = std::make_unique<SimulatedStorage>(
       SimulatedStorage::Environment{with.world, with.scenario, machine_.disk, machine_.snapshots,
                                     life_, watch_},
@@ -196,11 +197,11 @@ inline NodeEnvironment Process::environment() {
     return std::unique_ptr<Network>(std::move(network));
   };
   return {.storage = std::move(storage),
-          .connect = connect,
+          .open_network = connect,
           .clock = machine_.clock,
           .random = [this] { return for_node_.next(); },
           .raft = with.scenario.raft,
-          .move_piece_bytes = with.scenario.move_piece_bytes};
+          .move_chunk_bytes = with.scenario.move_piece_bytes};
 }
 
 inline Result<void> Process::start() {
@@ -224,10 +225,10 @@ inline Result<void> Process::start() {
 
 inline void Process::begin_recording(Recording& recording) {
   const auto now = [this] {
-    return EventWriter::Time{environment_.world.now_us(), machine_.clock.now_ms()};
+    return EventWriter::ClockReadings{environment_.world.now_us(), machine_.clock.now_ms()};
   };
   events_.emplace(machine_.id, now, recording);
-  node_->recorder().forward_events_to(&*events_);
+  node_->raft_recorder().forward_events_to(&*events_);
   for (const GroupId group : environment_.scenario.groups()) {
     if (recording.includes(group)) events_->on_start(group, raft(group));
   }
@@ -251,7 +252,7 @@ inline void Process::wake() {
 inline void Process::begin_turn() {
   is_dirty_ = false;
   watch_.drains();
-  node_->drain();
+  node_->process_events();
   look();
   if (std::exchange(tick_is_due_, false)) tick();
   after(random_.between(1, 20), [this] { end_turn(); });
@@ -276,15 +277,16 @@ inline void Process::end_turn() {
 }
 
 inline void Process::flush() {
-  node_->set_short_of_cpu(shortage_.chance(environment_.scenario.short_of_cpu_permille));
+  node_->set_cpu_saturated(shortage_.chance(environment_.scenario.short_of_cpu_permille));
   sessions_->turn();
-  node_->end_iteration();
+  node_->end_loop_iteration();
   sessions_->note_election(node_->check_pending_elections());
   if (node_->end_write_pause()) sessions_->resume_writes();
   sessions_->turn();
-  node_->end_iteration();
+  node_->end_loop_iteration();
   if (sessions_->serve_blocked()) wake();
-  if (!environment_.checks.leaves_to_others(machine_.id) && node_->store().routing().is_known()) {
+  if (!environment_.checks.leaves_to_others(machine_.id) &&
+      node_->store().routing().has_shard_map()) {
     for (const GroupId shard : node_->store().routing().shards()) {
       cached_values_[shard].look(node(), shard, machine_.disk.written().groups.at(shard));
     }
@@ -345,9 +347,9 @@ inline void Process::notice_end() {
 
 inline void Process::serve(Request request) {
   node_->store().post([this, request = std::move(request)] {
-    if (events_) events_->set_client_request(request.number);
+    if (events_) events_->set_client_request_number(request.number);
     requests_->execute(request);
-    if (events_) events_->set_client_request(0);
+    if (events_) events_->set_client_request_number(0);
   });
 }
 
@@ -357,8 +359,9 @@ inline void Process::serve(SessionRequest request) {
 
 inline void Process::administer(const AdminRequest& request,
                                 std::function<void(const CallReply&)> done) {
-  node_->store().post(
-      [this, request, done = std::move(done)] { node_->store().administer(request, done); });
+  node_->store().post([this, request, done = std::move(done)] {
+    node_->store().send_admin_request(request, done);
+  });
 }
 
 // The checks look before and after, to judge each commit by the configuration of that moment.
@@ -368,7 +371,7 @@ inline void Process::change_members(GroupId group, std::vector<NodeId> voters,
   node_->store().post([this, group, voters, learners, may_change] {
     if (!may_change()) return;
     look();
-    (void)node().parts().groups.replica(group).change_members(voters, learners);
+    (void)node().components().groups.replica(group).change_members(voters, learners);
     look();
   });
 }

@@ -101,7 +101,7 @@ inline Question Queues::draw_push(Random& random) {
     if (words[0] == "ZADD") words.push_back(std::to_string(random.below(3)));
     words.push_back(pushed.back());
   }
-  if (random.chance(200) && script::kIsAvailable) words = test::as_script(words);
+  if (random.chance(200) && script::kIsLuaAvailable) words = test::as_script(words);
   const auto hear = [this, pushed, name = queue.name](const resp::Value* reply) {
     if (reply == nullptr) return void(perhaps_pushed_.insert(pushed.begin(), pushed.end()));
     must(reply->kind == resp::Kind::kInteger, "reply", "to a push: " + reply->text);
@@ -143,7 +143,7 @@ inline Question Queues::draw_take(Random& random) {
     default:
       words = {"SPOP", "pool"};
       most = {{"pool", 1}};
-      if (random.chance(300) && script::kIsAvailable) words = test::as_script(words);
+      if (random.chance(300) && script::kIsLuaAvailable) words = test::as_script(words);
       break;
   }
   const auto hear = [this, words, most](const resp::Value* reply) {

@@ -141,7 +141,7 @@ class Recording final : public EventSink {
     std::string json = "[";
     for (const std::vector<NodeId>& side : sides_) {
       if (json.size() > 1) json += ',';
-      json += event_detail::json_list(side);
+      json += event_detail::node_ids_json(side);
     }
     write(EventLine(now_us, {}, EventKind::kPartition).add_json("sides", json + "]"));
   }

@@ -27,20 +27,21 @@ class WatchedStore final : public tests::FakeStore {
  public:
   WatchedStore(ReplicatedStore& node, NodeWatch& watch) : node_(node), watch_(watch) {}
 
-  WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
+  WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     Request& request = begin(group, waiter);
     request.awaits_locks = operation.awaits_locks;
     request.mark = node_.propose(group, operation, request);
     request.proposed = watch_.proposed(group, request.mark.index, std::move(operation));
     return request.mark;
   }
-  [[nodiscard]] bool readable(GroupId group, WriteMark after, bool read_only) override {
-    if (!node_.readable(group, after, read_only)) return false;
+  [[nodiscard]] bool can_read_now(GroupId group, WriteTicket after, bool read_only) override {
+    if (!node_.can_read_now(group, after, read_only)) return false;
     watch_.check_read(watch_.now(group));
     return true;
   }
-  void read(GroupId group, WriteMark after, bool read_only, Waiter& waiter) override {
-    node_.read(group, after, read_only, begin(group, waiter));
+  void notify_when_readable(GroupId group, WriteTicket after, bool read_only,
+                            Waiter& waiter) override {
+    node_.notify_when_readable(group, after, read_only, begin(group, waiter));
   }
 
   // ---- unchanged
@@ -48,92 +49,98 @@ class WatchedStore final : public tests::FakeStore {
                            Waiter& waiter) override {
     node_.propose_multi_shard(operation, waited_ms, waiter);
   }
-  [[nodiscard]] WriteMark last_commit_step(GroupId group) const override {
+  [[nodiscard]] WriteTicket last_commit_step(GroupId group) const override {
     return node_.last_commit_step(group);
   }
-  [[nodiscard]] const SharedGuard& guard(GroupId group) const override {
-    return node_.guard(group);
+  [[nodiscard]] const PublishedAccessState& access_state(GroupId group) const override {
+    return node_.access_state(group);
   }
-  void await_change(GroupId group, std::function<void()> work) override {
-    node_.await_change(group, std::move(work));
+  void run_on_shard_change(GroupId group, std::function<void()> work) override {
+    node_.run_on_shard_change(group, std::move(work));
   }
   [[nodiscard]] const RoutingTable& routing() const override { return node_.routing(); }
-  [[nodiscard]] std::optional<bool> leads(GroupId group) const override {
-    return node_.leads(group);
+  [[nodiscard]] std::optional<bool> is_leader_of(GroupId group) const override {
+    return node_.is_leader_of(group);
   }
-  [[nodiscard]] std::uint64_t replica_number(GroupId group) const override {
-    return node_.replica_number(group);
+  [[nodiscard]] std::uint64_t replica_generation(GroupId group) const override {
+    return node_.replica_generation(group);
   }
-  void read_remotely(GroupId group, WriteMark after, std::string body, Waiter& waiter) override {
+  void read_remotely(GroupId group, WriteTicket after, std::string body, Waiter& waiter) override {
     node_.read_remotely(group, after, std::move(body), waiter);
   }
-  [[nodiscard]] bool forwards(bool follows_moved) const override {
-    return node_.forwards(follows_moved);
+  [[nodiscard]] bool forwards_to_leader(bool follows_moved) const override {
+    return node_.forwards_to_leader(follows_moved);
   }
-  [[nodiscard]] bool redirects(GroupId group, bool follows_moved) const override {
-    return node_.redirects(group, follows_moved);
+  [[nodiscard]] bool would_redirect_write(GroupId group, bool follows_moved) const override {
+    return node_.would_redirect_write(group, follows_moved);
   }
-  [[nodiscard]] KeyReports& reports() override { return node_.reports(); }
+  [[nodiscard]] KeyChangeReports& key_change_reports() override {
+    return node_.key_change_reports();
+  }
   [[nodiscard]] bool awaits_leader(GroupId group) const override {
     return node_.awaits_leader(group);
   }
-  [[nodiscard]] const OrderedMap& cached(GroupId group) const override {
-    return node_.cached(group);
+  [[nodiscard]] const OrderedMap& cached_rows(GroupId group) const override {
+    return node_.cached_rows(group);
   }
-  [[nodiscard]] const DatabaseNumbers& databases(GroupId group) const override {
-    return node_.databases(group);
+  [[nodiscard]] const DatabaseStorageNumbers& database_numbers(GroupId group) const override {
+    return node_.database_numbers(group);
   }
-  [[nodiscard]] KeyUses* key_uses(GroupId group) override { return node_.key_uses(group); }
-  void read_from_disk(GroupId group, DiskRead how,
+  [[nodiscard]] KeyAccessTimes* key_access_times(GroupId group) override {
+    return node_.key_access_times(group);
+  }
+  void read_from_disk(GroupId group, DiskReadKind how,
                       std::function<void(const OrderedMap&)> work) override {
     node_.read_from_disk(group, how, std::move(work));
   }
-  [[nodiscard]] ReadTimes times(GroupId group, bool read_only) const override {
-    return node_.times(group, read_only);
+  [[nodiscard]] ReadTimes read_times(GroupId group, bool read_only) const override {
+    return node_.read_times(group, read_only);
   }
   [[nodiscard]] ClusterVersion cluster_version() const override { return node_.cluster_version(); }
-  [[nodiscard]] bool all_have_lua() const override { return node_.all_have_lua(); }
+  [[nodiscard]] bool all_nodes_have_lua() const override { return node_.all_nodes_have_lua(); }
   void post(std::function<void()> work) override { node_.post(std::move(work)); }
   [[nodiscard]] std::string refusal_text(GroupId group, std::optional<Slot> slot, Refusal refusal,
                                          bool by_tls) const override {
     return node_.refusal_text(group, slot, refusal, by_tls);
   }
-  [[nodiscard]] bool disk_is_full(GroupId group) const override {
-    return node_.disk_is_full(group);
+  [[nodiscard]] bool is_disk_full(GroupId group) const override {
+    return node_.is_disk_full(group);
   }
-  [[nodiscard]] bool pause_if_full(GroupId group) override { return node_.pause_if_full(group); }
-  void administer(AdminRequest request, std::function<void(CallReply)> done) override {
-    node_.administer(request, std::move(done));
+  [[nodiscard]] bool pause_if_backlog_full(GroupId group) override {
+    return node_.pause_if_backlog_full(group);
+  }
+  void send_admin_request(AdminRequest request, std::function<void(CallReply)> done) override {
+    node_.send_admin_request(request, std::move(done));
   }
 
  private:
   struct Request final : Waiter {
     Request(const NodeWatch& of, GroupId group, Waiter& whose)
         : watch(of), asked(of.now(group)), waiter(whose) {}
-    void done(const Outcome& outcome) override {
+    void on_done(const Outcome& outcome) override {
       // A forwarded operation is in the log of another node.
       // One that has waited for locks got its entry later, or none.
       if (mark.forwarded_id == 0 && !(awaits_locks && mark.was_refused()))
         watch.answered(asked.group, mark.index, proposed);
       heard = true;
-      waiter.done(outcome);
+      waiter.on_done(outcome);
     }
-    void readable() override {
+    void on_readable() override {
       watch.check_read_round(asked);
       watch.check_read(asked);
       heard = true;
-      waiter.readable();
+      waiter.on_readable();
     }
-    void failed(Refusal refusal) override {
+    void on_failed(Refusal refusal) override {
       heard = true;
-      waiter.failed(refusal);
+      waiter.on_failed(refusal);
     }
     [[nodiscard]] bool wants_reply() const override { return waiter.wants_reply(); }
-    [[nodiscard]] bool follows_moved() const override { return waiter.follows_moved(); }
-    [[nodiscard]] bool is_forwarded() const override { return waiter.is_forwarded(); }
+    [[nodiscard]] bool follows_redirects() const override { return waiter.follows_redirects(); }
+    [[nodiscard]] bool must_be_forwarded() const override { return waiter.must_be_forwarded(); }
     const NodeWatch& watch;
     NodeWatch::Asked asked;
-    WriteMark mark = {};  // of a write
+    WriteTicket mark = {};  // of a write
     raft::Payload proposed = nullptr;
     Waiter& waiter;
     bool heard = false;
@@ -189,15 +196,15 @@ class Requests {
         : requests(of),
           request(std::move(what)),
           group(of.store_.routing().shard_of(0, slot_of(request.key))) {}
-    void done(const Outcome& outcome) override {
+    void on_done(const Outcome& outcome) override {
       Reply reply;
       reply.kind =
           outcome.kind == Outcome::Kind::kRetry ? Reply::Kind::kRefused : Reply::Kind::kDone;
       reply.count = outcome.integer;
       finish(reply);
     }
-    void readable() override { requests.answer_read(*this); }
-    void failed(Refusal refusal) override { requests.refuse(*this, refusal); }
+    void on_readable() override { requests.answer_read(*this); }
+    void on_failed(Refusal refusal) override { requests.refuse(*this, refusal); }
     void finish(const Reply& reply) {
       must(!is_answered, "answered twice", request.key);
       is_answered = true;
@@ -216,18 +223,18 @@ class Requests {
   const Disk& disk_;
   ReplicatedStore& store_;
   std::list<Pending> pending_;
-  std::map<std::pair<std::uint64_t, GroupId>, WriteMark> last_writes_;  // of each connection
+  std::map<std::pair<std::uint64_t, GroupId>, WriteTicket> last_writes_;  // of each connection
 };
 
 inline void Requests::execute(Request request) {
   std::erase_if(pending_, [](const Pending& pending) { return pending.is_answered; });
   Pending& pending = pending_.emplace_back(*this, std::move(request));
-  if (!store_.routing().is_known()) return pending.failed(Refusal::kNotLeader);
+  if (!store_.routing().has_shard_map()) return pending.on_failed(Refusal::kNotLeader);
   const Request& asked = pending.request;
-  WriteMark& last_write = last_writes_[{asked.connection, pending.group}];
+  WriteTicket& last_write = last_writes_[{asked.connection, pending.group}];
   if (asked.action == ClientAction::kGet) {
-    if (store_.readable(pending.group, last_write, false)) return answer_read(pending);
-    return store_.read(pending.group, last_write, false, pending);
+    if (store_.can_read_now(pending.group, last_write, false)) return answer_read(pending);
+    return store_.notify_when_readable(pending.group, last_write, false, pending);
   }
   Operation operation;
   operation.routing_epoch = store_.routing().routing_epoch();
@@ -235,7 +242,7 @@ inline void Requests::execute(Request request) {
   operation.type = sets ? OperationType::kSet : OperationType::kDelete;
   operation.arguments = {asked.key};
   if (sets) operation.arguments.push_back(asked.value);
-  const WriteMark mark = store_.propose(pending.group, std::move(operation), pending);
+  const WriteTicket mark = store_.propose(pending.group, std::move(operation), pending);
   if (!mark.was_refused()) last_write = mark;
 }
 
@@ -262,7 +269,7 @@ inline void Requests::refuse(Pending& pending, Refusal refusal) {
   const bool appended = refusal == Refusal::kTimeout || refusal == Refusal::kUnknown;
   reply.kind = appended ? Reply::Kind::kUnknown : Reply::Kind::kRefused;
   reply.leader = node_.view().leader(pending.group);
-  WriteMark& last_write = last_writes_[{pending.request.connection, pending.group}];
+  WriteTicket& last_write = last_writes_[{pending.request.connection, pending.group}];
   if (refusal == Refusal::kUnknown && last_write.forwarded_id == 0) last_write = {};
   pending.finish(reply);
 }

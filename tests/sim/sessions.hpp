@@ -67,7 +67,7 @@ class SimulatedServer final : public ServerControl {
   std::size_t kill_sessions(const std::function<bool(const Session&)>&, Session&) override {
     return 0;
   }
-  void pause_changed() override {}
+  void on_pause_changed() override {}
   std::size_t publish(const PublishedMessage&) override { return 0; }
   [[nodiscard]] bool subscribe_to_other_nodes() override { return true; }
   void begin_save() override {}
@@ -90,7 +90,7 @@ class Sessions final {
   // Once per iteration: executes new requests and returns the replies.
   void turn();
   // Requests that wait for keys. Returns whether there is more to do for the node.
-  bool serve_blocked() { return blocked_.serve(store_, server_.now_ms()); }
+  bool serve_blocked() { return blocked_.run_wakeups_and_timeouts(store_, server_.now_ms()); }
   // The log has room again.
   void resume_writes();
   // As in server.hpp: requests that need a leader wait until there is one, or none is expected any more.
@@ -133,12 +133,12 @@ class Sessions final {
   BlockedClients blocked_;
   bool attention_ = false;
   Host host_of_remote_reads_{*this, 1 << 20};
-  RemoteReads remote_reads_{host_of_remote_reads_};
+  RemoteReadExecutor remote_reads_{host_of_remote_reads_};
 };
 
 inline void Sessions::resume_writes() {
   for (auto& [id, client] : clients_) {
-    if (client.connection) client.connection->pause_changed();
+    if (client.connection) client.connection->on_pause_changed();
   }
   attention_ = true;
 }
@@ -151,11 +151,11 @@ inline void Sessions::note_election(bool awaits_leader) {
 
 // A connection that is left stays until nobody holds a Waiter of it.
 inline void Sessions::serve(SessionRequest request) {
-  std::erase_if(left_, [](const auto& connection) { return connection->idle(); });
+  std::erase_if(left_, [](const auto& connection) { return connection->is_idle(); });
   Client& client = clients_[request.client];
   if (request.opens) {
     if (client.connection) {
-      client.connection->disconnected();
+      client.connection->on_disconnected();
       left_.push_back(std::move(client.connection));
     }
     Session session;
@@ -190,7 +190,7 @@ inline void Sessions::turn() {
 }
 
 inline void Sessions::look_at(Client& client) {
-  client.input.erase(0, client.connection->consume(client.input));
+  client.input.erase(0, client.connection->process_input(client.input));
   std::string more;
   client.connection->take_output(more);
   client.output += more;

@@ -198,7 +198,7 @@ inline Result run(std::uint64_t seed, const Options& options) {
 // depend on those before it in the same process.
 inline void forget_scripts() {
 #ifdef SESHAT_WITH_LUA
-  script::Interpreter& lua = script_commands::interpreter();
+  script::Interpreter& lua = script_commands::thread_interpreter();
   std::destroy_at(&lua);
   std::construct_at(&lua);
 #endif
@@ -448,7 +448,8 @@ inline void Simulation::ask_until_answered(
 inline void Simulation::check_end() {
   const bool is_confirmed = std::ranges::any_of(cluster_.places(), [](const auto& place) {
     return place->process &&
-           place->process->node().parts().state_check.confirmed(kFirstDataGroup) != Index{};
+           place->process->node().components().divergence_detector.confirmed_index(
+               kFirstDataGroup) != Index{};
   });
   if (is_confirmed) ++world_.counters().confirmed;
   const test::LinearizabilityChecker checker(max_checker_steps_, cluster_.leader_time());
@@ -508,8 +509,8 @@ inline void Simulation::expect_end_of_moves() {
   must(mover_.has_no_transactions(), "no progress",
        [this] { return "a transaction stays open" + cluster_.states(); });
   world_.run_until(world_.now_us() + 12 * patience_us(),
-                   [this] { return !is_moving(checks_.map()); });
-  must(!is_moving(checks_.map()), "no progress",
+                   [this] { return !has_pending_key_moves(checks_.map()); });
+  must(!has_pending_key_moves(checks_.map()), "no progress",
        [this] { return "keys are still moving" + cluster_.states(); });
 }
 

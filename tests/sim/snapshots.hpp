@@ -66,7 +66,7 @@ class StoredSnapshotReader final : public SnapshotReader {
       append_row(row->first, row->second, rows.rows);
       rows.last_key = row->first;
     }
-    rows.last = row == all.end();
+    rows.is_last_chunk = row == all.end();
     return rows;
   }
 

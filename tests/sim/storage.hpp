@@ -84,7 +84,7 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] bool idle() const { return !storage_busy_ && !syncing_ && !unsynced_; }
 
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override { return cached_.at(group); }
-  void read_from_disk(GroupId group, DiskRead how,
+  void read_from_disk(GroupId group, DiskReadKind how,
                       std::function<void(const OrderedMap&)> work) override;
   void freeze(GroupId group, const FreezeCallback& done) override {
     struct Copy {
@@ -92,7 +92,7 @@ class SimulatedStorage final : public Storage {
       Records records;
       RecordMap map{records};
     };
-    read_from_disk(group, DiskRead::kSnapshotScan, [this, group, done](const OrderedMap&) {
+    read_from_disk(group, DiskReadKind::kSnapshotScan, [this, group, done](const OrderedMap&) {
       const auto copy = std::make_shared<Copy>(written(group).records);
       done({copy, &copy->map});
     });
@@ -268,7 +268,7 @@ inline Result<raft::Restored> SimulatedStorage::restore(GroupId id, StateMachine
   const GroupImage& group = written(id);
   const Result<MachineState> state = machine.restore(RecordMap(group.records));
   must(bool(state), "restart", state ? "" : state.error().text);
-  machine.committed();
+  machine.on_batch_visible();
   raft::Restored restored;
   restored.hard_state = group.hard_state;
   restored.applied_index = state->applied_index;
@@ -405,7 +405,7 @@ inline std::optional<std::vector<Outcome>> SimulatedStorage::apply_to_machine(
   Mutation mutation;
   mutation.applied = Mutation::Applied{group, batch.changes(), last};
   disk_.apply(std::move(mutation));
-  machines_.at(group)->committed();
+  machines_.at(group)->on_batch_visible();
   observer_.state_written(group, last, records);
   write_out_after(random_.scattered(kMillisecond, kSecond));
   return *std::move(outcomes);
@@ -450,7 +450,7 @@ inline void SimulatedStorage::install_one() {
   const auto state = machines_.at(group)->restore(RecordMap(written(group).records));
   must(bool(state) && state->applied_index == image->snapshot.last_included_index, "install",
        "the installed state is not where the snapshot says");
-  machines_.at(group)->committed();
+  machines_.at(group)->on_batch_visible();
   to_report_.installed.emplace_back(group, image);
   unsynced_ = true;
   wake_sync();
@@ -493,11 +493,11 @@ inline void SimulatedStorage::fail(const std::string& what) {
 
 // ---- The pool
 
-inline void SimulatedStorage::read_from_disk(GroupId group, DiskRead how,
+inline void SimulatedStorage::read_from_disk(GroupId group, DiskReadKind how,
                                              std::function<void(const OrderedMap&)> work) {
-  const std::uint64_t most_us = (how >= DiskRead::kScan ? 100 : 2) * kMillisecond;
+  const std::uint64_t most_us = (how >= DiskReadKind::kScan ? 100 : 2) * kMillisecond;
   after(stretched(random_.scattered(20, most_us)), [this, group, work = std::move(work)] {
-    if (failed_) return work(FailedMap());
+    if (failed_) return work(AlwaysFailingMap());
     work(RecordMap(written(group).records));
   });
 }

@@ -66,10 +66,10 @@ class SimulatedNetwork final : public Network {
   void set_security(PeerSecurity /*security*/) override {}
   void set_peers(const std::map<NodeId, std::string>& dial) override;
   void send(GroupId group, raft::Message message) override;
-  PeerLink::PushResult forward(NodeId to, Forwarded forwarded) override;
+  PeerLink::PushResult send_forwarded(NodeId to, Forwarded forwarded) override;
   PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) override {
     Peer& peer = peers_[to];
-    if (peer.out == 0) return PeerLink::PushResult::kLost;
+    if (peer.out == 0) return PeerLink::PushResult::kDropped;
     peer.has_forwarded = true;
     peer.forwarded.encoded.push_back(std::move(message));
     return PeerLink::PushResult::kQueued;
@@ -77,7 +77,7 @@ class SimulatedNetwork final : public Network {
   [[nodiscard]] std::size_t queued_bytes(NodeId, MessageKind) const override { return 0; }
   void send_status(NodeStatus status) override;
   void flush() override;
-  void forget_heartbeats(GroupId /*group*/) override {}
+  void stop_repeating_heartbeats(GroupId /*group*/) override {}
   void disconnect(NodeId peer, std::string reason) override;
   [[nodiscard]] bool is_connected(NodeId peer) const override;
   void call(const std::string& addr, const CallRequest& request, std::uint64_t timeout_ms,
@@ -190,7 +190,7 @@ inline SimulatedNetwork::SimulatedNetwork(Environment environment, Random random
           {environment.world, environment.scenario, environment.life, self_, events,
            [&packets = environment.packets](Packet packet) { packets.send(std::move(packet)); }},
           random_.fork(1), last_number_ + 5'000'000) {
-  set_peers(settings.dial);
+  set_peers(settings.peer_addrs);
   after(kTickUs, [this] { tick(); });
 }
 
@@ -265,7 +265,7 @@ inline void SimulatedNetwork::receive(const Packet& packet, Frame& frame) {
   if (!is_known) return end_stream(packet.from, packet.number);
   peer.heard_at_ms = now_ms();
   if (frame.delivered_bytes != 0 && packet.number == peer.out) {
-    peer.link->delivered(frame.delivered_bytes, now_ms());
+    peer.link->on_bytes_acked(frame.delivered_bytes, now_ms());
     send_from_link(packet.from, peer);
   }
   if (packet.number != peer.in) return;  // a sign of life
@@ -275,7 +275,7 @@ inline void SimulatedNetwork::receive(const Packet& packet, Frame& frame) {
     send_frame(packet.from, peer.in, std::move(confirmation), true);
   }
   if (packet.size_bytes != 0) {
-    auto whole = peer.assembly->take(std::move(frame));
+    auto whole = peer.assembly->add_frame(std::move(frame));
     if (!whole) return disconnect(packet.from, "a cut link has lost a piece");
     if (!*whole) return;
     frame = **std::move(whole);
@@ -329,7 +329,7 @@ inline void SimulatedNetwork::hear_answer(const Packet& packet, const HelloReply
   peer.out = packet.number;
   if (environment_.scenario.network.bytes_per_ms != 0) {
     peer.link = std::make_unique<PeerLink>(PeerQueueLimits{}, 1);
-    peer.link->up(now_ms());
+    peer.link->on_connected(now_ms());
     peer.link->enable_send_window();
   }
   peer.dial_delay_ms = kDialMinMs;
@@ -390,9 +390,9 @@ inline void SimulatedNetwork::send(GroupId group, raft::Message message) {
   peer->second.messages.push_back({group, std::move(message)});
 }
 
-inline PeerLink::PushResult SimulatedNetwork::forward(NodeId to, Forwarded forwarded) {
+inline PeerLink::PushResult SimulatedNetwork::send_forwarded(NodeId to, Forwarded forwarded) {
   Peer& peer = peers_[to];
-  if (peer.out == 0) return PeerLink::PushResult::kLost;
+  if (peer.out == 0) return PeerLink::PushResult::kDropped;
   peer.has_forwarded = true;
   if (auto* request = std::get_if<ForwardedRequest>(&forwarded)) {
     peer.forwarded.forwarded.push_back(std::move(*request));
@@ -434,9 +434,10 @@ inline void SimulatedNetwork::flush() {
 
 inline void SimulatedNetwork::send_from_link(NodeId id, Peer& peer) {
   if (!peer.link || peer.out == 0) return;
-  for (std::size_t size_bytes = 0; std::optional<Frame> frame = peer.link->take(size_bytes);)
+  for (std::size_t size_bytes = 0;
+       std::optional<Frame> frame = peer.link->take_next_frame(size_bytes);)
     environment_.packets.send({self_, id, peer.out, *std::move(frame), true, 0, size_bytes});
-  if (std::optional<Frame> copies = peer.link->take_urgent_copies(now_ms()))
+  if (std::optional<Frame> copies = peer.link->take_urgent_duplicates(now_ms()))
     send_frame(id, peer.out, *std::move(copies));
 }
 

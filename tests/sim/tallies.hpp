@@ -76,7 +76,7 @@ class Tallies {
 
 inline Question Tallies::draw(Random& random) {
   const std::uint64_t dice = random.below(100);
-  if (script::kIsAvailable && (!has_library_ || dice < 5)) return draw_library();
+  if (script::kIsLuaAvailable && (!has_library_ || dice < 5)) return draw_library();
   if (dice < 30) return draw_number(random);
   if (dice < 40) return draw_bit(random);
   if (dice < 70) return draw_lease(random);

@@ -207,7 +207,7 @@ inline test::FamilyCommand Transactors::draw_command(Random& random, const Call&
 }
 
 inline std::string Transactors::bytes_of(const FamilyCommand& command, const Call& call) {
-  const bool is_script = script::kIsAvailable && (call.script.raw >> 40) % 8 == 0;
+  const bool is_script = script::kIsLuaAvailable && (call.script.raw >> 40) % 8 == 0;
   if (!is_script) return test::bytes_of(command.words);
   return test::bytes_of(test::as_script(command.words));
 }
@@ -293,7 +293,7 @@ inline void Transactors::send_transaction(const CallPtr& call,
   call->changes = true;
   for (const FamilyCommand& command : commands) call->operation.steps.push_back(command.operation);
   const auto hear = [this, call](const SessionReply& reply) { hear_exec(call, reply); };
-  if (opens && script::kIsAvailable && (call->script.raw >> 40) % 8 == 1) {
+  if (opens && script::kIsLuaAvailable && (call->script.raw >> 40) % 8 == 1) {
     return send(call, test::bytes_of(test::as_script(commands)), 1, true, hear);
   }
   std::string bytes = test::bytes_of({"MULTI"});
@@ -369,8 +369,8 @@ inline bool Transactors::is_over(const CallPtr& call, const SessionReply& reply)
   }
   for (const resp::Value& value : reply.replies) {
     if (value.kind != resp::Kind::kError) continue;
-    if (value.text.ends_with(kNeedsMoreMemory) ||
-        value.text.find(kScriptRepliesTooLarge) != std::string::npos ||
+    if (value.text.ends_with(kMemoryLimitReason) ||
+        value.text.find(kReplySizeLimitReason) != std::string::npos ||
         value.text == kv::limit_error_text(Outcome::kOutOfMemory, nullptr, {})) {
       trace(*call, "EXEC -> too large, never done");
       ++world_.counters().too_large;

@@ -93,7 +93,7 @@ class Transfers {
   void finish(const OutgoingPtr& transfer, const Result<Index>& outcome);
 
   void offered(const Packet& packet, const SnapshotOffer& offer);
-  void accept(NodeId from, std::uint64_t number, GroupId group, SnapshotAnswer answer);
+  void accept(NodeId from, std::uint64_t number, GroupId group, SnapshotOfferDecision answer);
   void take(const Packet& packet, const SnapshotChunk& chunk);
   void watch(std::uint64_t number);
   void break_off(std::uint64_t number);
@@ -202,12 +202,12 @@ inline void Transfers::send_rows(const OutgoingPtr& transfer, const SnapshotRepl
   Result<SnapshotRows> rows =
       transfer->reader->read(reply.after_key, environment_.scenario.compaction.piece_size_bytes);
   must(bool(rows), "snapshot", "it can't be read");
-  transfer->is_complete = rows->last;
+  transfer->is_complete = rows->is_last_chunk;
   transfer->counted.sent_bytes += rows->rows.size();
   SnapshotChunk chunk;
   chunk.number = reply.received_chunk + 1;
   chunk.rows = std::move(rows->rows);
-  chunk.last = rows->last;
+  chunk.last = rows->is_last_chunk;
   send(transfer->to, transfer->attempt, SnapshotFrame(std::move(chunk)));
 }
 
@@ -221,7 +221,7 @@ inline void Transfers::receive(const Packet& packet, const SnapshotFrame& frame)
 inline void Transfers::offered(const Packet& packet, const SnapshotOffer& offer) {
   environment_.events.on_snapshot_offer(
       offer, [this, life = environment_.life, from = packet.from, number = packet.number,
-              group = offer.message.group](SnapshotAnswer answer) {
+              group = offer.message.group](SnapshotOfferDecision answer) {
         if (!life->over()) accept(from, number, group, std::move(answer));
       });
 }
@@ -229,7 +229,7 @@ inline void Transfers::offered(const Packet& packet, const SnapshotOffer& offer)
 // Only one stream uses a writer at a time. A newer stream takes it over. If all rows have already
 // arrived, the newer stream gets no reply, and its sender tries again later.
 inline void Transfers::accept(NodeId from, std::uint64_t number, GroupId group,
-                              SnapshotAnswer answer) {
+                              SnapshotOfferDecision answer) {
   if (answer.reply.status == SnapshotReply::Status::kContinue) {
     if (complete_.contains(answer.writer)) return;
     std::erase_if(incoming_,
@@ -255,7 +255,7 @@ inline void Transfers::watch(std::uint64_t number) {
 inline void Transfers::break_off(std::uint64_t number) {
   const Incoming coming = std::move(incoming_.at(number));
   incoming_.erase(number);
-  environment_.events.on_snapshot_broken(coming.group, coming.writer, "the connection broke");
+  environment_.events.on_snapshot_interrupted(coming.group, coming.writer, "the connection broke");
 }
 
 inline void Transfers::take(const Packet& packet, const SnapshotChunk& chunk) {

@@ -84,7 +84,7 @@ class NodeWatch final : public StorageObserver, public NetworkObserver {
       config.id = NodeId{99};
       return raft::Raft(config, {}, 0);
     }();
-    const seshat::Group* open = node_->parts().groups.find(group);
+    const seshat::Group* open = node_->components().groups.find(group);
     return open != nullptr ? open->raft() : kEmpty;
   }
 
@@ -159,8 +159,8 @@ inline void NodeWatch::started(Node& node) {
 }
 
 inline void NodeWatch::note_new_groups() {
-  if (groups_.size() == node_->parts().groups.replicas().size()) return;
-  for (const auto& [group, replica] : node_->parts().groups.replicas()) {
+  if (groups_.size() == node_->components().groups.replicas().size()) return;
+  for (const auto& [group, replica] : node_->components().groups.replicas()) {
     if (groups_.contains(group)) continue;
     groups_[group] = {};
     checks_.started(machine_.id, group, raft(group));
@@ -190,14 +190,16 @@ inline void NodeWatch::turn_ended() {
   const std::uint64_t expired = node_->view().keys_expired();
   world_.counters().removals += expired - std::exchange(keys_expired_, expired);
   check_cuts();
-  const std::string& cluster = node_->parts().cluster.membership().cluster_id();
+  const std::string& cluster = node_->components().cluster.membership().cluster_id();
   if (!cluster.empty()) checks_.belongs_to(machine_.id, cluster);
 }
 
 // Answers of unknown senders don't count: the node ignores them, too.
 inline void NodeWatch::take_answers() {
   for (const Arrived& answer : taken_) {
-    if (!node_->parts().cluster.membership().is_peer(answer.from, answer.incarnation)) continue;
+    if (!node_->components().cluster.membership().has_peer_incarnation(answer.from,
+                                                                       answer.incarnation))
+      continue;
     if (!groups_.contains(answer.group)) continue;
     Group& group = groups_[answer.group];
     group.answered_at_tick[answer.from] = ticks_;
@@ -268,9 +270,9 @@ bool NodeWatch::majority_answered(const raft::Raft& raft, Answered answered) con
 inline void NodeWatch::check_clock() {
   const raft::Raft& data = raft(kFirstDataGroup);
   if (!data.is_leader()) return;
-  const ReadTimes times = node_->store().times(kFirstDataGroup, false);
+  const ReadTimes times = node_->store().read_times(kFirstDataGroup, false);
   checks_.stamped({machine_.id, life_, data.current_term(), machine_.clock.now_ms(),
-                   machine_.clock.wall_ms(), times.state_ms, times.now_ms});
+                   machine_.clock.wall_ms(), times.applied_time_ms, times.leader_time_ms});
 }
 
 // A member that receives a snapshot needs the log after it.
@@ -333,7 +335,7 @@ inline void NodeWatch::check_read_round(const Asked& asked) const {
 inline raft::Payload NodeWatch::proposed(GroupId group, Index index, Operation operation) {
   if (index == Index{}) return nullptr;
   check_clock();
-  operation.time_ms = node_->store().times(group, false).now_ms;
+  operation.time_ms = node_->store().read_times(group, false).leader_time_ms;
   const raft::Payload data = raft(group).log().at(index).data;
   if (data && !is_set_or_delete(operation.type)) {
     operation.max_memory_bytes = codec::decode_operation(*data)->max_memory_bytes;

@@ -40,7 +40,7 @@ class CountingBatch final : public Batch {
     written.emplace(key);
     if (const auto found = rows.find(key); found != rows.end()) rows.erase(found);
   }
-  void undo() override {}
+  void roll_back() override {}
   void forget_counts() {
     read.clear();
     written.clear();

@@ -25,7 +25,7 @@ class CommandReplica {
   std::string run(const Words& args, resp::Protocol protocol = resp::Protocol::kResp2) {
     const Command* command = kv::find(args);
     REQUIRE(command != nullptr);
-    REQUIRE(arity_fits(*command, args.size()));
+    REQUIRE(has_valid_arity(*command, args.size()));
     std::string bytes;
     resp::Writer reply(bytes, protocol);
     if (command->is_write()) {
@@ -37,10 +37,10 @@ class CommandReplica {
     return shown(bytes);
   }
 
-  std::string apply(const Words& args, GainReports* gains = nullptr) {
+  std::string apply(const Words& args, ReadyKeyReports* gains = nullptr) {
     fuzz::DirectBatch batch(map);
     Keyspace keys(batch, state, Index{++index}, scratch);
-    if (gains != nullptr) keys.report_to(*gains);
+    if (gains != nullptr) keys.attach_observer(*gains);
     std::string reply;
     REQUIRE(kv::apply_command({keys, args, 65'536, reply}));
     failed = keys.failed();
@@ -64,7 +64,7 @@ class CommandReplica {
 
   MemoryMap map;
   MachineState state;
-  Keyspace::Scratch scratch;
+  Keyspace::ScratchBuffers scratch;
   std::uint64_t index = 0;
   Lookup lookup = Lookup::kFound;  // of the last read
   bool failed = false;             // the last write could not read a row
@@ -73,7 +73,7 @@ class CommandReplica {
   Lookup read(const OrderedMap& from, const Command& command, Args args, resp::Writer& reply) {
     ReadScratch reading;
     ReadCall call{from, args, 0, reading, ReadTimes{state.time_ms, state.time_ms}};
-    call.first_key = kNoKey;
+    call.first_key = kNoKeyPosition;
     return command.read(call, reply);
   }
   static std::string shown(std::string_view reply) {

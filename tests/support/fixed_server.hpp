@@ -62,7 +62,7 @@ class FixedServer : public ServerControl {
     }
     return killed.size();
   }
-  void pause_changed() override { ++pause_changes; }
+  void on_pause_changed() override { ++pause_changes; }
   std::size_t publish(const PublishedMessage& message) override {
     published.push_back(std::string(message.is_sharded ? "shard " : "") +
                         std::string(message.channel) + ": " + std::string(message.text));

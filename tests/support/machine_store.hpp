@@ -22,7 +22,7 @@
 
 namespace seshat::tests {
 
-class MachineStore final : public FakeStore, public KeyReports {
+class MachineStore final : public FakeStore, public KeyChangeReports {
  public:
   // Commits and applies everything that was proposed, in as few batches as possible. Returns the number of entries.
   std::size_t commit() {
@@ -36,59 +36,68 @@ class MachineStore final : public FakeStore, public KeyReports {
       const auto applied = machine.apply(batch, {next, entries.end()});
       REQUIRE(applied);
       outcomes.insert(outcomes.end(), applied->begin(), applied->end());
-      machine.committed();
+      machine.on_batch_visible();
     }
     applied_ = entries.back().index;
     for (std::size_t i = 0; i < waiters.size(); ++i) {
-      if (refuses_outcomes) waiters[i]->failed(Refusal::kUnknown);
-      if (!refuses_outcomes) waiters[i]->done(outcomes[i]);
+      if (refuses_outcomes) waiters[i]->on_failed(Refusal::kUnknown);
+      if (!refuses_outcomes) waiters[i]->on_done(outcomes[i]);
     }
     return entries.size();
   }
   [[nodiscard]] std::size_t proposed() const { return entries_.size(); }
   [[nodiscard]] Index applied() const { return applied_; }
 
-  WriteMark propose(GroupId /*group*/, Operation operation, Waiter& waiter) override {
+  WriteTicket propose(GroupId /*group*/, Operation operation, Waiter& waiter) override {
     if (refusal) {
-      waiter.failed(*refusal);
+      waiter.on_failed(*refusal);
       return {};
     }
     operation.time_ms = time_ms;
     entries_.push_back({Term{1}, ++last_, raft::EntryType::kNormal,
                         std::make_shared<const std::string>(codec::encode(operation))});
     waiters_.push_back(&waiter);
-    return forwards_writes ? WriteMark{{}, last_.value} : WriteMark{last_};
+    return forwards_writes ? WriteTicket{{}, last_.value} : WriteTicket{last_};
   }
-  [[nodiscard]] bool readable(GroupId /*group*/, WriteMark after, bool /*read_only*/) override {
+  [[nodiscard]] bool can_read_now(GroupId /*group*/, WriteTicket after,
+                                  bool /*read_only*/) override {
     return !refusal && !forwards_writes && applied_ >= after.index;
   }
-  void read(GroupId /*group*/, WriteMark /*after*/, bool /*read_only*/, Waiter& waiter) override {
-    refusal ? waiter.failed(*refusal) : waiter.readable();
+  void notify_when_readable(GroupId /*group*/, WriteTicket /*after*/, bool /*read_only*/,
+                            Waiter& waiter) override {
+    refusal ? waiter.on_failed(*refusal) : waiter.on_readable();
   }
-  [[nodiscard]] bool redirects(GroupId /*group*/, bool /*follows_moved*/) const override {
+  [[nodiscard]] bool would_redirect_write(GroupId /*group*/,
+                                          bool /*follows_moved*/) const override {
     return refusal == Refusal::kNotLeader && !forwards_writes;
   }
-  [[nodiscard]] KeyReports& reports() override { return *this; }
-  [[nodiscard]] bool report_gained_keys(GroupId /*group*/) override {
-    return machine.gains().listen();
+  [[nodiscard]] KeyChangeReports& key_change_reports() override { return *this; }
+  [[nodiscard]] bool start_tracking_ready_keys(GroupId /*group*/) override {
+    return machine.ready_key_reports().enable_reporting();
   }
-  [[nodiscard]] GainedKeys take_gained_keys(GroupId /*group*/) override {
-    return machine.gains().take(applied_);
+  [[nodiscard]] ReadyKeys take_ready_keys(GroupId /*group*/) override {
+    return machine.ready_key_reports().take_reports_up_to(applied_);
   }
-  [[nodiscard]] bool report_changed_keys(GroupId /*group*/) override {
-    return machine.changes().listen();
+  [[nodiscard]] bool start_tracking_changed_keys(GroupId /*group*/) override {
+    return machine.change_reports().enable_reporting();
   }
   [[nodiscard]] ChangedKeys take_changed_keys(GroupId /*group*/) override {
-    return machine.changes().take(applied_);
+    return machine.change_reports().take_reports_up_to(applied_);
   }
-  void ignore_changed_keys(GroupId /*group*/) override { machine.changes().ignore(); }
-  [[nodiscard]] ChangedUsers take_changed_users() override { return machine.users().take(); }
-  [[nodiscard]] const OrderedMap& cached(GroupId /*group*/) const override { return map; }
-  [[nodiscard]] const DatabaseNumbers& databases(GroupId /*group*/) const override {
-    return machine.databases();
+  void stop_tracking_changed_keys(GroupId /*group*/) override {
+    machine.change_reports().disable_reporting();
   }
-  [[nodiscard]] KeyUses* key_uses(GroupId /*group*/) override { return &machine.uses(); }
-  void read_from_disk(GroupId /*group*/, DiskRead,
+  [[nodiscard]] ChangedUsers take_changed_users() override {
+    return machine.user_changes().take_changes();
+  }
+  [[nodiscard]] const OrderedMap& cached_rows(GroupId /*group*/) const override { return map; }
+  [[nodiscard]] const DatabaseStorageNumbers& database_numbers(GroupId /*group*/) const override {
+    return machine.database_numbers();
+  }
+  [[nodiscard]] KeyAccessTimes* key_access_times(GroupId /*group*/) override {
+    return &machine.key_access_times();
+  }
+  void read_from_disk(GroupId /*group*/, DiskReadKind,
                       std::function<void(const OrderedMap&)> work) override {
     work(map);
   }
@@ -98,12 +107,12 @@ class MachineStore final : public FakeStore, public KeyReports {
     const bool moves = refused == Refusal::kNotLeader || refused == Refusal::kNoQuorum;
     return moves ? "MOVED 2" : "ERR outcome unknown";
   }
-  [[nodiscard]] bool disk_is_full(GroupId) const override { return false; }
-  void administer(AdminRequest /*request*/, std::function<void(CallReply)> done) override {
+  [[nodiscard]] bool is_disk_full(GroupId) const override { return false; }
+  void send_admin_request(AdminRequest /*request*/, std::function<void(CallReply)> done) override {
     done(call_reply(CallStatus::kAccepted));
   }
 
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   MemoryMap map;
   std::uint64_t time_ms = 1000;
   std::optional<Refusal> refusal;  // of everything

@@ -36,7 +36,7 @@ class MemoryMap final : public OrderedMap {
     stored.data = value;
     std::string map_key;
     std::string record;
-    value_key(0, slot_of(key), key, map_key);
+    build_value_row_key(0, slot_of(key), key, map_key);
     codec::encode(stored, record);
     bytes[map_key] = record;
   }
@@ -100,9 +100,9 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   };
 
   [[nodiscard]] const RoutingTable& routing() const override { return shards; }
-  WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
+  WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (refusal) {
-      waiter.failed(*refusal);
+      waiter.on_failed(*refusal);
       return {};
     }
     proposed.push_back({group,
@@ -113,25 +113,27 @@ class MemoryStore final : public FakeStore, public FakeBackups {
                         operation.database});
     return {last_index};
   }
-  [[nodiscard]] bool readable(GroupId group, WriteMark after, bool read_only) override {
+  [[nodiscard]] bool can_read_now(GroupId group, WriteTicket after, bool read_only) override {
     return (has_lease || (read_only && serves_read_only)) && applied[group] >= after.index;
   }
-  void read(GroupId group, WriteMark after, bool /*read_only*/, Waiter& waiter) override {
-    if (refusal) return waiter.failed(*refusal);
+  void notify_when_readable(GroupId group, WriteTicket after, bool /*read_only*/,
+                            Waiter& waiter) override {
+    if (refusal) return waiter.on_failed(*refusal);
     reads.push_back({group, after.index, &waiter});
   }
-  [[nodiscard]] bool forwards(bool follows_moved) const override {
+  [[nodiscard]] bool forwards_to_leader(bool follows_moved) const override {
     return forwards_what_is_not_redirected && !follows_moved;
   }
-  [[nodiscard]] const OrderedMap& cached(GroupId) const override { return memory; }
-  void read_from_disk(GroupId, DiskRead how, std::function<void(const OrderedMap&)> work) override {
-    if (how == DiskRead::kSnapshotScan) return work(frozen);
+  [[nodiscard]] const OrderedMap& cached_rows(GroupId) const override { return memory; }
+  void read_from_disk(GroupId, DiskReadKind how,
+                      std::function<void(const OrderedMap&)> work) override {
+    if (how == DiskReadKind::kSnapshotScan) return work(frozen);
     disk_reads.push_back(std::move(work));
   }
   [[nodiscard]] ClusterVersion cluster_version() const override { return version; }
-  [[nodiscard]] bool all_have_lua() const override { return has_lua; }
+  [[nodiscard]] bool all_nodes_have_lua() const override { return has_lua; }
   void post(std::function<void()> work) override { posted.push_back(std::move(work)); }
-  void await_change(GroupId, std::function<void()> work) override {
+  void run_on_shard_change(GroupId, std::function<void()> work) override {
     awaiting.push_back(std::move(work));
   }
   [[nodiscard]] std::string refusal_text(GroupId /*group*/, std::optional<Slot> slot,
@@ -139,46 +141,47 @@ class MemoryStore final : public FakeStore, public FakeBackups {
     return "REFUSED " + std::to_string(slot.value_or(0)) + " " +
            std::to_string(static_cast<int>(refused));
   }
-  [[nodiscard]] bool disk_is_full(GroupId) const override { return disk_full; }
-  [[nodiscard]] bool pause_if_full(GroupId group) override {
+  [[nodiscard]] bool is_disk_full(GroupId) const override { return disk_full; }
+  [[nodiscard]] bool pause_if_backlog_full(GroupId group) override {
     return log_full || group == full_group;
   }
-  void administer(AdminRequest request, std::function<void(CallReply)> done) override {
+  void send_admin_request(AdminRequest request, std::function<void(CallReply)> done) override {
     if (admin_reply) return done(*admin_reply);
     administered.push_back({request, std::move(done)});
   }
 
   [[nodiscard]] BackupSource& backups() override { return *this; }
-  void begin(const std::function<void(Result<BackupStart>)>& done) override {
+  void begin_backup(const std::function<void(Result<StartedBackup>)>& done) override {
     backups_to_begin.push_back(done);
   }
-  void read(std::uint64_t /*id*/, const std::function<void(Result<std::string>)>& done) override {
+  void read_next_records(std::uint64_t /*id*/,
+                         const std::function<void(Result<std::string>)>& done) override {
     done(backup_pieces.empty() ? std::string() : take(backup_pieces));
   }
-  void end(std::uint64_t id) override { ended_backups.push_back(id); }
+  void end_backup(std::uint64_t id) override { ended_backups.push_back(id); }
 
   // Removals are remembered by key, so that a WATCH need not ask for that first.
   void keep_removals(Index since = Index{1}) {
     MachineState state;
     state.applied_index = since;
     state.removals_since = since;
-    memory.bytes[std::string(kDataStateKey)] = codec::encode(state);
+    memory.bytes[std::string(kMachineStateRowKey)] = codec::encode(state);
   }
   // The oldest proposal is committed and applied.
   void apply_next(Outcome outcome = {}) {
     const Proposed next = take(proposed);
     applied[next.group] = next.index;
     if (next.type == OperationType::kSet) memory.set(next.arguments[0], next.arguments[1]);
-    if (next.type == OperationType::kKeepRemovals) keep_removals(next.index);
-    next.waiter->done(outcome);
+    if (next.type == OperationType::kTrackRemovals) keep_removals(next.index);
+    next.waiter->on_done(outcome);
   }
-  void fail_next(Refusal refused) { take(proposed).waiter->failed(refused); }
+  void fail_next(Refusal refused) { take(proposed).waiter->on_failed(refused); }
   // The oldest read may look now.
-  void read_next() { take(reads).waiter->readable(); }
+  void read_next() { take(reads).waiter->on_readable(); }
   // The cluster answers the oldest administration.
   void finish_admin(const CallReply& reply) { take(administered).done(reply); }
-  void begin_next_backup(std::uint64_t id) { take(backups_to_begin)(BackupStart{id, {}}); }
-  void fail_next_read(Refusal refused) { take(reads).waiter->failed(refused); }
+  void begin_next_backup(std::uint64_t id) { take(backups_to_begin)(StartedBackup{id, {}}); }
+  void fail_next_read(Refusal refused) { take(reads).waiter->on_failed(refused); }
   // The pool and the loop do what waits for them.
   void finish_disk_reads() {
     while (!disk_reads.empty()) take(disk_reads)(disk);
@@ -201,7 +204,7 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   RoutingTable shards;
   std::optional<GroupId> full_group;  // its log
   ClusterVersion version = ClusterVersion::kNewest;
-  bool has_lua = !lacks_lua(kOwnCapabilities);  // on every node
+  bool has_lua = !lacks_lua(kThisBuildCapabilities);  // on every node
   std::optional<Refusal> refusal;
   std::deque<Proposed> proposed;
   std::deque<Read> reads;
@@ -210,7 +213,7 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   std::deque<std::function<void()>> awaiting;
   std::deque<Administered> administered;
   std::optional<CallReply> admin_reply;  // set: the answer comes at once
-  std::deque<std::function<void(Result<BackupStart>)>> backups_to_begin;
+  std::deque<std::function<void(Result<StartedBackup>)>> backups_to_begin;
   std::deque<std::string> backup_pieces;
   std::vector<std::uint64_t> ended_backups;
   Index last_index;

@@ -34,7 +34,7 @@ class ScriptReplica {
     operation.max_key_size_bytes = 100;
     operation.max_value_size_bytes = 1000;
     operation.max_transaction_size_bytes = 1'000'000;
-    operation.arguments = write_transaction({}, commands, numbers);
+    operation.arguments = encode_transaction({}, commands, numbers);
     fuzz::DirectBatch batch(map);
     const raft::Entry entry{Term{1}, Index{index + 1}, raft::EntryType::kNormal,
                             std::make_shared<const std::string>(codec::encode(operation))};
@@ -59,15 +59,15 @@ class ScriptReplica {
     resp::Writer reply(out, resp::Protocol::kResp2);
     ReadScratch scratch;
     ReadCall call{from, args, 0, scratch, ReadTimes{1'000'000, 1'000'000}};
-    call.first_key = kNoKey;
+    call.first_key = kNoKeyPosition;
     call.budget = {1000, 1 << 20, true};
-    call.numbers = &machine.databases();
+    call.database_numbers = &machine.database_numbers();
     const Lookup lookup = kv::find(args)->read(call, reply);
     if ((lookup == Lookup::kFound) == out.empty()) throw std::runtime_error("half a reply");
     return out;
   }
 
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   MemoryMap map;
   std::uint64_t index = 0;
   ClusterVersion cluster_version = ClusterVersion::kNewest;

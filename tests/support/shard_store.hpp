@@ -12,12 +12,12 @@
 namespace seshat::tests {
 
 struct Answer final : Waiter {
-  void done(const Outcome& its) override {
+  void on_done(const Outcome& its) override {
     REQUIRE(is_open());
     outcome = its;
   }
-  void readable() override {}
-  void failed(Refusal its) override {
+  void on_readable() override {}
+  void on_failed(Refusal its) override {
     REQUIRE(is_open());
     refusal = its;
   }
@@ -43,7 +43,7 @@ class StepOperation {
     operation.type = OperationType::kCommitStep;
     operation.awaits_locks = true;
     if (!words_.empty())
-      operation.arguments = write_transaction(
+      operation.arguments = encode_transaction(
           std::vector<WatchedKey>(), std::vector<CommandInDatabase>{{0, &words_}}, numbers_);
     operation.arguments.insert(operation.arguments.begin(), head_);
     return operation;
@@ -58,8 +58,8 @@ class StepOperation {
 class ShardStore final : public FakeStore, public NodeClock {
  public:
   MachineStore& operator[](std::uint64_t group) const { return groups_[group]; }
-  [[nodiscard]] const Guard& guard_of(std::uint64_t group) const {
-    return *guard({group}).current();
+  [[nodiscard]] const ShardAccessState& guard_of(std::uint64_t group) const {
+    return *access_state({group}).current();
   }
 
   void commit_all() {
@@ -95,20 +95,22 @@ class ShardStore final : public FakeStore, public NodeClock {
   [[nodiscard]] std::chrono::steady_clock::time_point steady_now() const override { return {}; }
 
   [[nodiscard]] const RoutingTable& routing() const override { return routing_; }
-  [[nodiscard]] std::optional<bool> leads(GroupId) const override { return is_leader; }
-  [[nodiscard]] const SharedGuard& guard(GroupId group) const override {
-    return groups_[group.value].machine.guard();
+  [[nodiscard]] std::optional<bool> is_leader_of(GroupId) const override { return is_leader; }
+  [[nodiscard]] const PublishedAccessState& access_state(GroupId group) const override {
+    return groups_[group.value].machine.access_state();
   }
-  WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
+  WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     operation.cluster_version = ClusterVersion::kNewest;
     return groups_[group.value].propose(group, std::move(operation), waiter);
   }
-  [[nodiscard]] bool readable(GroupId, WriteMark, bool) override { return true; }
-  void read(GroupId, WriteMark, bool, Waiter& waiter) override { waiter.readable(); }
-  [[nodiscard]] const OrderedMap& cached(GroupId group) const override {
+  [[nodiscard]] bool can_read_now(GroupId, WriteTicket, bool) override { return true; }
+  void notify_when_readable(GroupId, WriteTicket, bool, Waiter& waiter) override {
+    waiter.on_readable();
+  }
+  [[nodiscard]] const OrderedMap& cached_rows(GroupId group) const override {
     return groups_[group.value].map;
   }
-  void read_from_disk(GroupId group, DiskRead,
+  void read_from_disk(GroupId group, DiskReadKind,
                       std::function<void(const OrderedMap&)> work) override {
     work(ScannedMap(groups_[group.value].map));
   }
@@ -117,12 +119,12 @@ class ShardStore final : public FakeStore, public NodeClock {
                                          bool) const override {
     return "ERR";
   }
-  [[nodiscard]] bool disk_is_full(GroupId) const override { return false; }
-  void administer(AdminRequest, std::function<void(CallReply)>) override {}
+  [[nodiscard]] bool is_disk_full(GroupId) const override { return false; }
+  void send_admin_request(AdminRequest, std::function<void(CallReply)>) override {}
 
   void set_keys(GroupId id, const KeySet& keys) {
     ShardMap map = routing_.map();
-    move_plans::set_keys(map, id, keys, 0);
+    move_plans::set_shard_keys(map, id, keys, 0);
     routing_ = RoutingTable(map);
   }
   void abandon(GroupId id) {
@@ -135,7 +137,7 @@ class ShardStore final : public FakeStore, public NodeClock {
   bool is_leader = true;
 
  private:
-  RoutingTable routing_{founding_map(3)};
+  RoutingTable routing_{initial_shard_map(3)};
   mutable std::map<std::uint64_t, MachineStore> groups_;
   std::vector<std::function<void()>> posted_;
   std::uint64_t now_ms_ = 1'000;

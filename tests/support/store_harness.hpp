@@ -37,10 +37,10 @@ namespace seshat::tests {
 
 // Those that every data directory has.
 inline std::vector<rocksdb::ColumnFamilyDescriptor> fixed_families(const StoreOptions& options) {
-  const auto cache = store_detail::block_cache(options);
+  const auto cache = store_detail::make_block_cache(options);
   std::vector<rocksdb::ColumnFamilyDescriptor> families;
-  for (const char* name : store_detail::kFamilyNames) {
-    const auto family = static_cast<store_detail::Family>(families.size());
+  for (const char* name : store_detail::kColumnFamilyNames) {
+    const auto family = static_cast<store_detail::ColumnFamilyIndex>(families.size());
     families.emplace_back(name, store_detail::family_options(family, options, cache));
   }
   return families;
@@ -226,14 +226,14 @@ class CountingMachine final : public StateMachine {
     return outcomes;
   }
   Result<MachineState> restore(const OrderedMap& map) override {
-    return detail::read_state(map, kSystemStateKey);
+    return detail::read_machine_state(map, kSystemStateKey);
   }
 };
 
 // Reads on the store's pool, and waits for it. After start().
 inline void read_disk(Store& store, GroupId group, std::function<void(const OrderedMap&)> read) {
   std::promise<void> done;
-  store.read_from_disk(group, DiskRead::kManyLookups, [&](const OrderedMap& map) {
+  store.read_from_disk(group, DiskReadKind::kManyLookups, [&](const OrderedMap& map) {
     read(map);
     done.set_value();
   });
@@ -301,8 +301,8 @@ class Node {
 
  public:
   Listener listener;
-  SystemMachine system_machine;
-  KeyValueMachine data_machine;
+  SystemStateMachine system_machine;
+  KeyValueStateMachine data_machine;
   raft::Restored system;
   raft::Restored data;
 
@@ -327,7 +327,7 @@ void with_database(rocksdb::Env& env, Use use) {
     return rocksdb::DB::Open(store_detail::database_options(options), "/data/rocksdb",
                              fixed_families(options), &handles, opened);
   };
-  REQUIRE(store_detail::open_into(db, open).ok());
+  REQUIRE(store_detail::open_into_unique_ptr(db, open).ok());
   use(*db, handles);
   for (auto* handle : handles) CHECK(db->DestroyColumnFamilyHandle(handle).ok());
 }

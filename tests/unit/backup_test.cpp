@@ -25,11 +25,11 @@
 namespace seshat::backup_test {
 namespace {
 
-using backup::Info;
+using backup::BackupInfo;
 using backup::Record;
-using backup::Type;
+using backup::RecordType;
 
-const Info kInfo{"0123456789abcdef0123456789abcdef", 42, 3, 1'800'000'000'000, 2, "0.3.0"};
+const BackupInfo kInfo{"0123456789abcdef0123456789abcdef", 42, 3, 1'800'000'000'000, 2, "0.3.0"};
 
 std::string file_of(const std::vector<Record>& records) {
   std::string file;
@@ -43,7 +43,7 @@ std::string file_of(const std::vector<Record>& records) {
 }
 
 struct Copied {
-  Info info;
+  BackupInfo info;
   std::vector<std::pair<std::string, std::string>> values;
   std::vector<std::optional<std::uint64_t>> expiries;
   std::string problem;
@@ -76,10 +76,10 @@ Copied read_all(std::string_view file) {
 TEST_CASE("a backup gives back its information and every record", "[backup]") {
   const std::string large(3 * backup::kBlockSizeBytes + 5, 'x');
   const Copied copied =
-      read_all(file_of({{0, Type::kString, "a", "1"},
-                        {15, Type::kString, "", "", 1'800'000'000'001},
-                        {0, Type::kString, "large", large},
-                        {0, Type::kString, std::string_view("\0\n", 2), "z", 0}}));
+      read_all(file_of({{0, RecordType::kString, "a", "1"},
+                        {15, RecordType::kString, "", "", 1'800'000'000'001},
+                        {0, RecordType::kString, "large", large},
+                        {0, RecordType::kString, std::string_view("\0\n", 2), "z", 0}}));
   CHECK(copied.problem.empty());
   CHECK(copied.info == kInfo);
   REQUIRE(copied.values.size() == 4);
@@ -97,7 +97,7 @@ TEST_CASE("the SQL database in a backup is covered by its checksums", "[backup]"
     return Result<void>();
   });
   REQUIRE(writer.add_sql("a tar archive"));
-  REQUIRE(writer.add({0, Type::kString, "key", "value"}));
+  REQUIRE(writer.add({0, RecordType::kString, "key", "value"}));
   REQUIRE(writer.finish());
   CHECK(read_all(file).values.size() == 1);
   for (std::size_t at = 0; at < file.size(); ++at) {
@@ -120,10 +120,10 @@ TEST_CASE("each form of time that Seshat or PostgreSQL prints can be read", "[ba
 }
 
 TEST_CASE("a URL becomes a path of rclone, but never one of its flags", "[backup]") {
-  CHECK(*backup::rclone_path("s3://bucket/kv") == ":s3,env_auth=true:bucket/kv");
-  CHECK(*backup::rclone_path("rclone://far//srv/kv") == "far:/srv/kv");
+  CHECK(*backup::url_to_rclone_path("s3://bucket/kv") == ":s3,env_auth=true:bucket/kv");
+  CHECK(*backup::url_to_rclone_path("rclone://far//srv/kv") == "far:/srv/kv");
   for (const char* url : {"s3://", "rclone://--config/x", "http://host/file"})
-    CHECK_FALSE(backup::rclone_path(url));
+    CHECK_FALSE(backup::url_to_rclone_path(url));
 }
 
 TEST_CASE("a backup without a key is valid", "[backup]") {
@@ -133,7 +133,7 @@ TEST_CASE("a backup without a key is valid", "[backup]") {
 }
 
 TEST_CASE("a backup that ends too early is refused, wherever it ends", "[backup]") {
-  const std::string file = file_of({{0, Type::kString, "key", "value"}});
+  const std::string file = file_of({{0, RecordType::kString, "key", "value"}});
   for (std::size_t size = 0; size < file.size(); ++size) {
     INFO(size);
     CHECK_FALSE(read_all(file.substr(0, size)).problem.empty());
@@ -142,7 +142,7 @@ TEST_CASE("a backup that ends too early is refused, wherever it ends", "[backup]
 }
 
 TEST_CASE("a backup with one changed bit is refused, whichever it is", "[backup]") {
-  const std::string file = file_of({{0, Type::kString, "key", "value"}});
+  const std::string file = file_of({{0, RecordType::kString, "key", "value"}});
   for (std::size_t bit = 0; bit < 8 * file.size(); ++bit) {
     std::string changed = file;
     changed[bit / 8] = static_cast<char>(changed[bit / 8] ^ 1 << bit % 8);
@@ -154,8 +154,8 @@ TEST_CASE("a backup with one changed bit is refused, whichever it is", "[backup]
 TEST_CASE("a backup whose blocks were exchanged, repeated or lost is refused", "[backup]") {
   const std::string block_of_a(backup::kBlockSizeBytes, 'a');
   const std::string block_of_b(backup::kBlockSizeBytes, 'b');
-  const std::string file =
-      file_of({{0, Type::kString, "a", block_of_a}, {0, Type::kString, "b", block_of_b}});
+  const std::string file = file_of(
+      {{0, RecordType::kString, "a", block_of_a}, {0, RecordType::kString, "b", block_of_b}});
   const std::size_t first = file.find("DATA");
   const std::size_t second = file.find("DATA", first + 1);
   const std::size_t third = file.find("DATA", second + 1);
@@ -176,14 +176,14 @@ TEST_CASE("files of another kind, or of a newer version, are named as such", "[b
   std::string newer = file_of({});
   newer[14] = '3';
   CHECK_THAT(read_all(newer).problem, ContainsSubstring("does not know"));
-  CHECK_THAT(read_all(file_of({{0, static_cast<Type>(99), "h", "fields"}})).problem,
+  CHECK_THAT(read_all(file_of({{0, static_cast<RecordType>(99), "h", "fields"}})).problem,
              ContainsSubstring("a type of value that this version of seshat does not know"));
 }
 
 // The example of docs/backup.md.
 TEST_CASE("a record has the bytes that its documentation shows", "[backup]") {
   std::string bytes;
-  backup::append_record({0, Type::kString, "greeting", "hello", 1'800'000'000'000}, bytes);
+  backup::append_record({0, RecordType::kString, "greeting", "hello", 1'800'000'000'000}, bytes);
   CHECK(bytes == std::string("\x16\x01\x00\x80\xa0\xf1\xc2\xb1\x34\x08greetinghello", 23));
 }
 
@@ -205,14 +205,14 @@ TEST_CASE("a new file replaces the old one only when it is complete", "[backup]"
     return std::string(bytes, *input->read(bytes, sizeof bytes));
   };
   {
-    auto file = backup::NewFile::create(path);
+    auto file = backup::AtomicFile::create(path);
     REQUIRE(file);
     REQUIRE(file->write("new"));
-    CHECK_THAT(backup::NewFile::create(path).error().text, ContainsSubstring("is under way"));
+    CHECK_THAT(backup::AtomicFile::create(path).error().text, ContainsSubstring("is under way"));
   }
   CHECK(content() == "old");
   CHECK_FALSE(std::filesystem::exists(path + ".partial"));
-  auto file = backup::NewFile::create(path);
+  auto file = backup::AtomicFile::create(path);
   REQUIRE(file);
   REQUIRE(file->write("new"));
   REQUIRE(file->commit());
@@ -224,7 +224,7 @@ TEST_CASE("a new file never replaces a device, pipe or socket", "[backup]") {
   const std::string path = dir.write("pipe", "");
   std::filesystem::remove(path);
   REQUIRE(::mkfifo(path.c_str(), 0600) == 0);
-  const auto file = backup::NewFile::create(path);
+  const auto file = backup::AtomicFile::create(path);
   REQUIRE_FALSE(file);
   CHECK_THAT(file.error().text, ContainsSubstring("use - for the standard output"));
   CHECK(std::filesystem::is_fifo(path));
@@ -237,7 +237,7 @@ TEST_CASE("a new file never replaces a link to a file", "[backup]") {
   const std::string link = dir.write("output", "") + ".link";
   std::filesystem::create_symlink("output", link);
   REQUIRE(std::filesystem::is_regular_file(link));
-  CHECK_FALSE(backup::NewFile::create(link));
+  CHECK_FALSE(backup::AtomicFile::create(link));
   CHECK(std::filesystem::is_symlink(link));
 }
 

@@ -130,7 +130,7 @@ struct Run {
 Run run(Words words, const Environment& environment = {}) {
   std::ostringstream out;
   std::ostringstream err;
-  const auto code = cli::run(words, environment, out, err);
+  const auto code = cli::run_subcommand(words, environment, out, err);
   return {code, out.str(), err.str()};
 }
 
@@ -146,7 +146,7 @@ struct Saying : FakeNode {
 
 Result<cli::Options> parsed(std::string_view name, const Words& words,
                             const Environment& environment = {}) {
-  return cli::parse(*cli::find_subcommand(name), words, environment);
+  return cli::parse_options(*cli::find_subcommand(name), words, environment);
 }
 
 std::string problem_of(std::string_view name, const Words& words) {
@@ -182,7 +182,7 @@ std::string answer_of(Host& host, const Words& words) {
   std::string request;
   const std::vector<std::string_view> args(words.begin(), words.end());
   resp::append_command(request, args);
-  CHECK(connection.consume(request) == request.size());
+  CHECK(connection.process_input(request) == request.size());
   return connection.output();
 }
 
@@ -231,7 +231,7 @@ TEST_CASE("without a subcommand the daemon starts with the same arguments", "[cl
   for (const Words& words : {Words{}, Words{"--id", "2"}, Words{"--help"}}) {
     Words arguments = words;
     std::ostringstream out;
-    CHECK_FALSE(cli::run(arguments, {}, out, out));
+    CHECK_FALSE(cli::run_subcommand(arguments, {}, out, out));
     CHECK(arguments == words);
     CHECK(out.str().empty());
   }
@@ -240,7 +240,7 @@ TEST_CASE("without a subcommand the daemon starts with the same arguments", "[cl
 TEST_CASE("seshat join is the daemon with --join", "[cli]") {
   Words arguments = {"join", "10.0.0.1:7379", "--id", "4"};
   std::ostringstream out;
-  CHECK_FALSE(cli::run(arguments, {}, out, out));
+  CHECK_FALSE(cli::run_subcommand(arguments, {}, out, out));
   CHECK(arguments == Words{"--join", "10.0.0.1:7379", "--id", "4"});
   const Run without = run({"join", "--id", "4"});
   CHECK(without.code == cli::kBadUsage);
@@ -257,7 +257,7 @@ TEST_CASE("what is given to a subcommand arrives", "[cli]") {
   CHECK(options->address == HostPort{"h", 1});
   CHECK(options->force);
   CHECK(options->json);
-  CHECK(options->timeout_ms == 2000);
+  CHECK(options->retry_timeout_ms == 2000);
   CHECK_FALSE(options->help);
   CHECK(parsed("status", {"--all"})->shows_all_groups);
 }
@@ -298,7 +298,7 @@ TEST_CASE("what is given to backup and restore arrives", "[cli]") {
   CHECK((into->targets_running_cluster && into->force && into->address == HostPort{"h", 1}));
   const auto fresh = parsed("restore", {"file", "--data-dir", "dir", "--id", "3"});
   REQUIRE(fresh);
-  CHECK((!fresh->targets_running_cluster && fresh->data_dir == "dir" && fresh->id == 3));
+  CHECK((!fresh->targets_running_cluster && fresh->data_dir == "dir" && fresh->node_id == 3));
 }
 
 TEST_CASE("wrong usage of backup and restore is explained", "[cli]") {
@@ -314,9 +314,9 @@ TEST_CASE("wrong usage of backup and restore is explained", "[cli]") {
 
 TEST_CASE("a backup from the future does not keep the next one from being made", "[cli]") {
   const std::chrono::system_clock::time_point now(std::chrono::hours(500'000));
-  const std::string old = cli::detail::backup_name(now - 61min);
-  const std::string recent = cli::detail::backup_name(now - 59min);
-  const std::string future = cli::detail::backup_name(now + 1h);
+  const std::string old = cli::detail::backup_file_name(now - 61min);
+  const std::string recent = cli::detail::backup_file_name(now - 59min);
+  const std::string future = cli::detail::backup_file_name(now + 1h);
   CHECK_FALSE(cli::detail::has_recent_backup({}, now, 1h));
   CHECK_FALSE(cli::detail::has_recent_backup({old, future}, now, 1h));
   CHECK(cli::detail::has_recent_backup({old, recent, future}, now, 1h));
@@ -325,7 +325,7 @@ TEST_CASE("a backup from the future does not keep the next one from being made",
 TEST_CASE("backups from the future are deleted before the one that was just made", "[cli]") {
   const std::chrono::system_clock::time_point now(std::chrono::hours(500'000));
   const auto name = [&](std::chrono::minutes later) {
-    return cli::detail::backup_name(now + later);
+    return cli::detail::backup_file_name(now + later);
   };
   CHECK(cli::detail::sorted_oldest_first({name(60min), name(0min), name(-60min), name(120min)},
                                          now) ==
@@ -402,7 +402,7 @@ TEST_CASE("an import can use TLS", "[cli]") {
   const auto with_tls = parsed("import", {"rediss://h:1", "--data-dir", "d", "--tls-ca-file", "a",
                                           "--tls-cert-file", "b", "--tls-key-file", "c"});
   REQUIRE(with_tls);
-  CHECK(with_tls->source_tls.authority.path == "a");
+  CHECK(with_tls->source_tls.ca_certificates.path == "a");
   CHECK(with_tls->source_tls.certificate.path == "b");
   CHECK(with_tls->source_tls.private_key.path == "c");
   CHECK_THAT(problem_of("import", {"redis://h:1", "--data-dir", "d", "--tls-ca-file", "a"}),
@@ -481,7 +481,7 @@ TEST_CASE("every subcommand explains itself, and --help of the daemon lists it",
     const Run help = run({name, "--help"});
     CHECK(help.code == cli::kDone);
     CHECK_THAT(help.out, StartsWith("usage: seshat " + name));
-    CHECK_THAT(cli::subcommands_text(), ContainsSubstring("\n  " + name + " "));
+    CHECK_THAT(cli::subcommand_list_help(), ContainsSubstring("\n  " + name + " "));
     if (!subcommand.command.empty())
       CHECK_THAT(help.out, ContainsSubstring("Exit codes:\n  0  done"));
     std::istringstream lines(help.out);
@@ -591,10 +591,10 @@ TEST_CASE("an answer is not waited for for ever", "[cli]") {
   const Saying node("$100\r\nthe rest never comes");
   auto options = parsed("members", {"--addr", node.address()});
   REQUIRE(options);
-  options->answer_timeout_ms = 50;
+  options->reply_timeout_ms = 50;
   std::ostringstream out;
   std::ostringstream err;
-  CHECK(cli::execute(*options, out, err) == cli::kNotReachable);
+  CHECK(cli::send_request_and_print(*options, out, err) == cli::kNotReachable);
   CHECK_THAT(err.str(), EndsWith(": no answer in time\n"));
 }
 
@@ -680,7 +680,7 @@ TEST_CASE("a node that knows no members yet is not ready", "[cli]") {
 
 TEST_CASE("no cell breaks a table, an answer of another shape no program", "[cli]") {
   cli::Table table({{"A"}, {"B", cli::Align::kRight}});
-  table.add({"x y\x1b[2J", ""});
+  table.add_row({"x y\x1b[2J", ""});
   CHECK(table.text() == "A        B\nx?y?[2J  -\n");
   for (const std::string_view reply : {"*1\r\n:1\r\n", "*1\r\n%1\r\n:1\r\n:2\r\n", "+OK\r\n",
                                        "*2\r\n*0\r\n_\r\n", "*1\r\n*1\r\n$5\r\ngroup\r\n"}) {

@@ -29,8 +29,8 @@ using seshat::Config;
 using seshat::Environment;
 using seshat::HostPort;
 using seshat::Problem;
-using seshat::config::Key;
-using seshat::config::KeyType;
+using seshat::config::SettingDefinition;
+using seshat::config::SettingType;
 using seshat::config::Value;
 using seshat::tests::TemporaryDir;
 using Action = seshat::CommandLine::Action;
@@ -101,34 +101,34 @@ std::string example_with_defaults_set() {
 
 std::string as_text(const Value& value) {
   const auto* text = std::get_if<std::string>(&value);
-  return text != nullptr ? *text : seshat::config::show(value);
+  return text != nullptr ? *text : seshat::config::format_value(value);
 }
 
 // A valid value of the key's type that is not its default.
-std::string another_value(const Key& key) {
+std::string another_value(const SettingDefinition& key) {
   switch (key.type) {
-    case KeyType::kInteger:
+    case SettingType::kInteger:
       return key.path == "cluster.replication_factor" ? "5" : "";
-    case KeyType::kBoolean:
+    case SettingType::kBoolean:
       return "";
-    case KeyType::kText:
+    case SettingType::kText:
       return key.path == "sql.settings" ? "work_mem = 8MB" : "./elsewhere/than/here";
-    case KeyType::kChoice:
+    case SettingType::kChoice:
       return as_text(key.get(Config{})) == key.choices.front() ? std::string(key.choices.back())
                                                                : std::string(key.choices.front());
-    case KeyType::kListenAddress:
+    case SettingType::kListenAddress:
       return "127.0.0.1:7000";
-    case KeyType::kDialAddress:
+    case SettingType::kDialAddress:
       return "example.org:7000";
-    case KeyType::kMemoryShare:
+    case SettingType::kSizeOrPercent:
       return "10%";
-    case KeyType::kOutputLimit:
+    case SettingType::kOutputLimit:
       return "normal 1gb 64mb 60 pubsub 64mb 16mb 60";
-    case KeyType::kKeyEvents:
+    case SettingType::kKeyEvents:
       return "KEA";
-    case KeyType::kMembers:
+    case SettingType::kMembers:
       return std::string(kThreeMembers);
-    case KeyType::kDial:
+    case SettingType::kDialOverrides:
       return "2=example.org:7000";
   }
   return "";
@@ -163,15 +163,15 @@ TEST_CASE("a node that alone opens its peer port stays the only member, under th
 // ---- The key table ---------------------------------------------------------------------------
 
 TEST_CASE("every default is within its own range and breaks no rule") {
-  for (const Key& key : seshat::config::keys()) {
+  for (const SettingDefinition& key : seshat::config::setting_definitions()) {
     CAPTURE(key.path);
-    CHECK_FALSE(seshat::config::why_invalid(key, key.get(Config{})));
+    CHECK_FALSE(seshat::config::validation_error(key, key.get(Config{})));
   }
-  CHECK(seshat::config::broken_rules(Config{}, {}).empty());
+  CHECK(seshat::config::find_rule_violations(Config{}, {}).empty());
 }
 
 TEST_CASE("setting a key to its own value changes nothing") {
-  for (const Key& key : seshat::config::keys()) {
+  for (const SettingDefinition& key : seshat::config::setting_definitions()) {
     CAPTURE(key.path);
     Config config;
     key.set(config, key.get(config));
@@ -181,19 +181,19 @@ TEST_CASE("setting a key to its own value changes nothing") {
 
 TEST_CASE("every key has a section, a comment, and names that no other key has") {
   std::set<std::string> names;
-  for (const Key& key : seshat::config::keys()) {
+  for (const SettingDefinition& key : seshat::config::setting_definitions()) {
     CAPTURE(key.path);
-    CHECK(seshat::config::find_key(key.path) == &key);
+    CHECK(seshat::config::find_setting(key.path) == &key);
     CHECK(std::string(key.section()) + "." + std::string(key.name()) == key.path);
-    CHECK_FALSE(key.comment.empty());
-    CHECK(names.insert(seshat::config::environment_name(key)).second);
+    CHECK_FALSE(key.help_text.empty());
+    CHECK(names.insert(seshat::config::environment_variable_name(key)).second);
     if (!key.flag.empty()) CHECK(names.insert(std::string(key.flag)).second);
   }
 }
 
 TEST_CASE("each integer takes both ends of its range and nothing beyond, from every source") {
-  for (const Key& key : seshat::config::keys()) {
-    if (key.type != KeyType::kInteger) continue;
+  for (const SettingDefinition& key : seshat::config::setting_definitions()) {
+    if (key.type != SettingType::kInteger) continue;
     const std::string path(key.path);
     const std::string wanted = "must be " + seshat::config::valid_values_text(key);
     const auto complaints = [&](std::int64_t number) {
@@ -202,7 +202,7 @@ TEST_CASE("each integer takes both ends of its range and nothing beyond, from ev
       return std::array{
           refusal("[" + std::string(key.section()) + "]\n" + name + " = " + text + "\n"),
           refusal_of_flags({"--" + path, text}),
-          refusal_of_flags({}, {{seshat::config::environment_name(key), text}})};
+          refusal_of_flags({}, {{seshat::config::environment_variable_name(key), text}})};
     };
     CAPTURE(path);
     for (const std::int64_t inside : {key.min, key.max}) {
@@ -215,17 +215,17 @@ TEST_CASE("each integer takes both ends of its range and nothing beyond, from ev
       const auto texts = complaints(number);
       CHECK(texts[0] == "seshat.toml:2: " + start);
       CHECK(texts[1] == "--" + path + ": " + start);
-      CHECK(texts[2] == seshat::config::environment_name(key) + ": " + start);
+      CHECK(texts[2] == seshat::config::environment_variable_name(key) + ": " + start);
     }
   }
 }
 
 TEST_CASE("each choice takes its names") {
-  for (const Key& key : seshat::config::keys()) {
+  for (const SettingDefinition& key : seshat::config::setting_definitions()) {
     for (const std::string_view choice : key.choices) {
       CAPTURE(key.path, choice);
       const Value value = std::string(choice);
-      CHECK_FALSE(seshat::config::why_invalid(key, value));
+      CHECK_FALSE(seshat::config::validation_error(key, value));
       Config config;
       key.set(config, value);
       CHECK(key.get(config) == value);
@@ -264,7 +264,7 @@ TEST_CASE("what Kubernetes says of a service named like a setting is ignored, wi
 }
 
 TEST_CASE("a key of any type is the same from the file, the environment and a flag") {
-  for (const Key& key : seshat::config::keys()) {
+  for (const SettingDefinition& key : seshat::config::setting_definitions()) {
     const std::string text = another_value(key);
     if (text.empty() || key.path == "cluster.join_addr") continue;
     if (key.path.starts_with("client.") && key.path != "client.moved") continue;
@@ -275,7 +275,7 @@ TEST_CASE("a key of any type is the same from the file, the environment and a fl
     flags.resize(2);
     if (key.path == "node.internal_addr") flags.clear();
     const auto by_environment =
-        seshat::parse_command_line(flags, {{seshat::config::environment_name(key), text}});
+        seshat::parse_command_line(flags, {{seshat::config::environment_variable_name(key), text}});
     REQUIRE(lines_of(by_flag.problems).empty());
     REQUIRE(lines_of(by_environment.problems).empty());
     CHECK(by_flag.config == by_environment.config);
@@ -303,8 +303,8 @@ TEST_CASE("short flags set their keys; --flag value and --flag=value are the sam
   const auto line = seshat::parse_command_line(apart, {});
   REQUIRE(line.action == Action::kRun);
   CHECK(line.config == seshat::parse_command_line(joined, {}).config);
-  const Config::Node expected = {2,  "h:1", "127.0.0.1:2", "/d", "h:3", "h:4", default_threads(),
-                                 {}, ""};
+  const Config::Node expected = {
+      2, "h:1", "127.0.0.1:2", "/d", "h:3", "h:4", default_thread_count(), {}, ""};
   CHECK(line.config.node == expected);
   CHECK(line.config.log.level == seshat::LogLevel::kDebug);
 }
@@ -380,9 +380,9 @@ TEST_CASE("a flag without its value, or with one too many, is refused") {
 
 TEST_CASE("--help names every key, its environment's rule and every flag, in 100 columns") {
   const std::string help = seshat::help_text("./seshat");
-  for (const Key& key : seshat::config::keys()) {
+  for (const SettingDefinition& key : seshat::config::setting_definitions()) {
     CHECK_THAT(help, ContainsSubstring("\n  " + std::string(key.name()) + " "));
-    CHECK_THAT(help, ContainsSubstring(std::string(key.comment)));
+    CHECK_THAT(help, ContainsSubstring(std::string(key.help_text)));
     CHECK_THAT(help, ContainsSubstring(std::string(key.flag)));
   }
   CHECK_THAT(help, ContainsSubstring("lease_ms = 250\n"));
@@ -636,7 +636,7 @@ TEST_CASE("what is advertised follows from what is listened on") {
     Config config;
     config.node.client_addr = std::move(client);
     config.node.internal_addr = std::move(internal);
-    seshat::config::fill_derived(config, "machine");
+    seshat::config::fill_derived_settings(config, "machine");
     return std::pair(config.node.advertise_client_addr, config.node.advertise_addr);
   };
   using Pair = std::pair<std::string, std::string>;
@@ -680,7 +680,7 @@ TEST_CASE("a new node refuses an open peer port, and one that has data warns") {
   const TemporaryDir dir;
   const auto load_with = [&](const std::string& flag) {
     return load_settings({"--data-dir", dir / "data", "--internal-addr=0.0.0.0:7379", flag}, {})
-        .line;
+        .command_line;
   };
   CHECK_THAT(lines_of(load_with("--id=1").problems),
              StartsWith("--internal-addr: node.internal_addr = \"0.0.0.0:7379\": anyone who can "
@@ -907,17 +907,17 @@ TEST_CASE("a default that a changed key puts out of bounds is told where that ke
 TEST_CASE("each rule between two integers holds at its edge and breaks one beyond it") {
   for (const auto& limit : seshat::config::kRatioRules) {
     CAPTURE(limit.left, limit.right);
-    const Key& left = *seshat::config::find_key(limit.left);
-    const Key& right = *seshat::config::find_key(limit.right);
+    const SettingDefinition& left = *seshat::config::find_setting(limit.left);
+    const SettingDefinition& right = *seshat::config::find_setting(limit.right);
     Config config;
     const auto bound = std::get<std::int64_t>(right.get(config)) * limit.percent / 100;
     const std::int64_t most = limit.is_strict ? bound - 1 : bound;
     const auto breaks = [&](std::int64_t number) {
       left.set(config, number);
-      const auto broken = seshat::config::broken_rules(config, {});
+      const auto broken = seshat::config::find_rule_violations(config, {});
       return std::ranges::any_of(broken, [&](const auto& rule) {
         return rule.key == limit.left && rule.related_key == limit.right &&
-               rule.severity == seshat::config::BrokenRule::Severity::kError;
+               rule.severity == seshat::config::RuleViolation::Severity::kError;
       });
     };
     CHECK_FALSE(breaks(most));
@@ -952,8 +952,8 @@ TEST_CASE("the profile for applications changes what no other setting does") {
   CHECK(file.config.limits.max_key_size_bytes == 512);
   CHECK(file.config.limits.max_value_size_bytes == 16'777'216);
   CHECK(file.config.limits.max_request_size_bytes == 64 << 20);
-  CHECK(file.config.common_request_bytes() == 32 << 20);
-  CHECK(file.config.client.on_follower == Config::OnFollower::kAuto);
+  CHECK(file.config.cluster_max_request_bytes() == 32 << 20);
+  CHECK(file.config.client.on_follower == Config::FollowerRequestPolicy::kAuto);
   const CommandLine flag = seshat::parse_command_line({"--applications", memory}, {});
   CHECK(flag.config.limits.max_key_size_bytes == 8192);
   CHECK(flag.config ==
@@ -985,21 +985,21 @@ TEST_CASE("a file that spells out all defaults gets a warning for each setting o
   const CommandLine old =
       load(example_with_defaults_set(), {"--applications", "--storage.memory_mb=256"});
   CHECK(old.action == Action::kRun);
-  REQUIRE(old.warnings.size() == seshat::config::kApplicationSettings.size());
+  REQUIRE(old.warnings.size() == seshat::config::kApplicationsProfile.size());
   for (std::size_t i = 0; i < old.warnings.size(); ++i) {
-    CHECK(old.warnings[i].key == seshat::config::kApplicationSettings[i].path);
+    CHECK(old.warnings[i].key == seshat::config::kApplicationsProfile[i].path);
     CHECK(old.warnings[i].line != 0);
   }
 }
 
 TEST_CASE("every setting of the profile exists and takes its value") {
-  for (const auto& [path, number, choice] : seshat::config::kApplicationSettings) {
+  for (const auto& [path, number, choice] : seshat::config::kApplicationsProfile) {
     CAPTURE(path);
-    const Key* key = seshat::config::find_key(path);
+    const SettingDefinition* key = seshat::config::find_setting(path);
     REQUIRE(key != nullptr);
     const Value value =
         choice.empty() ? Value(static_cast<std::int64_t>(number)) : Value(std::string(choice));
-    CHECK_FALSE(seshat::config::why_invalid(*key, value).has_value());
+    CHECK_FALSE(seshat::config::validation_error(*key, value).has_value());
     CHECK(key->get(Config{}) != value);
   }
 }
@@ -1016,11 +1016,12 @@ TEST_CASE("an error about a value that the user did not write says that the prof
 }
 
 TEST_CASE("an error about a limit names the profile only if that raises it") {
-  using seshat::config::explain_limit;
-  CHECK(explain_limit("limits.max_key_size_bytes", 256) ==
+  using seshat::config::describe_exceeded_limit;
+  CHECK(describe_exceeded_limit("limits.max_key_size_bytes", 256) ==
         "limits.max_key_size_bytes is 256; node.profile = \"applications\" raises it to 8192");
-  CHECK(explain_limit("limits.max_key_size_bytes", 8192) == "limits.max_key_size_bytes is 8192");
-  CHECK(explain_limit("limits.min_free_disk_mb", 1) == "limits.min_free_disk_mb is 1");
+  CHECK(describe_exceeded_limit("limits.max_key_size_bytes", 8192) ==
+        "limits.max_key_size_bytes is 8192");
+  CHECK(describe_exceeded_limit("limits.min_free_disk_mb", 1) == "limits.min_free_disk_mb is 1");
 }
 
 // ---- Joining -----------------------------------------------------------------------------------
@@ -1033,7 +1034,7 @@ TEST_CASE("a node that joins starts no cluster and knows no members yet") {
     const CommandLine line = seshat::parse_command_line(all, {});
     CHECK(lines_of(line.problems).empty());
     CHECK(lines_of(line.warnings).empty());
-    CHECK(line.config.joins());
+    CHECK(line.config.has_join_address());
     CHECK_FALSE(line.config.cluster.bootstrap);
     CHECK(line.config.cluster.initial_members.empty());
     CHECK(line.config.node.advertise_addr == "127.0.0.1:7379");
@@ -1126,11 +1127,11 @@ TEST_CASE("shares that an older configuration sets are lowered where they do not
   config.limits.max_memory_per_raft_log_mb = 512;
   const seshat::config::GivenKeys given = {"storage.block_cache_mb",
                                            "limits.max_memory_per_raft_log_mb"};
-  const auto lowered = seshat::config::fill_memory_shares(config, given);
+  const auto lowered = seshat::config::derive_memory_settings(config, given);
   REQUIRE(lowered.size() == 2);
   CHECK_THAT(lowered[1].what, ContainsSubstring("60 MB are used"));
   CHECK(config.limits.max_memory_per_raft_log_mb == 60);
-  CHECK(seshat::config::broken_rules(config, given).empty());
+  CHECK(seshat::config::find_rule_violations(config, given).empty());
 }
 
 // ---- seshat.toml.example ---------------------------------------------------------------------
@@ -1138,7 +1139,7 @@ TEST_CASE("shares that an older configuration sets are lowered where they do not
 TEST_CASE("seshat.toml.example sets nothing, so it cancels neither a profile nor join_addr") {
   const CommandLine example = load(read_example());
   CHECK(lines_of(example.problems).empty());
-  for (const Key& key : seshat::config::keys()) {
+  for (const SettingDefinition& key : seshat::config::setting_definitions()) {
     CAPTURE(key.path);
     CHECK_FALSE(example.locations.contains(key.path));
   }
@@ -1162,14 +1163,15 @@ TEST_CASE("every setting of release 1.0.0 still exists, and takes its default of
     if (section.empty() || !line.starts_with("# ")) continue;
     const std::string path = section + "." + line.substr(2);
     CAPTURE(path);
-    CHECK(std::ranges::count(seshat::config::keys(), path, &Key::path) == 1);
+    CHECK(std::ranges::count(seshat::config::setting_definitions(), path,
+                             &SettingDefinition::path) == 1);
   }
 }
 
 TEST_CASE("seshat.toml.example has every key in the order of the table, with a comment before it") {
   std::istringstream lines(example_with_defaults_set());
   std::string previous;
-  const auto keys = seshat::config::keys();
+  const auto keys = seshat::config::setting_definitions();
   auto next = keys.begin();
   for (std::string line; std::getline(lines, line); previous = line) {
     const std::size_t start = line.starts_with("# ") ? 2 : 0;
@@ -1186,8 +1188,8 @@ TEST_CASE("seshat.toml.example has every key in the order of the table, with a c
 
 TEST_CASE("seshat.toml.example states the range of every integer") {
   const std::string example = example_with_defaults_set();
-  for (const Key& key : seshat::config::keys()) {
-    if (key.type != KeyType::kInteger) continue;
+  for (const SettingDefinition& key : seshat::config::setting_definitions()) {
+    if (key.type != SettingType::kInteger) continue;
     const std::string range = std::to_string(key.min) + " to " + std::to_string(key.max);
     CAPTURE(key.path, range);
     CHECK_THAT(example.substr(0, example.find("\n" + std::string(key.name()) + " = ")),
@@ -1201,8 +1203,9 @@ TEST_CASE("what seshat.toml.example has commented out is right too, but for join
   for (std::string line; std::getline(lines, line);) {
     const std::string rest = line.starts_with("# ") ? line.substr(2) : "";
     const std::string name = rest.substr(0, rest.find(" = "));
-    const bool is_key = std::ranges::any_of(seshat::config::keys(),
-                                            [&](const Key& key) { return key.name() == name; });
+    const bool is_key =
+        std::ranges::any_of(seshat::config::setting_definitions(),
+                            [&](const SettingDefinition& key) { return key.name() == name; });
     const bool goes_on = rest.starts_with("  {") || rest == "]";
     uncommented += (is_key || goes_on ? rest : line) + "\n";
   }

@@ -120,7 +120,7 @@ TEST_CASE("any Redis command runs, and its errors are values", "[database]") {
 
 TEST_CASE("an error says that nothing was done only where that is true", "[database]") {
   const auto may_have_happened = [](const std::string& reply) {
-    return database_detail::error_of(reply).may_have_happened();
+    return database_detail::to_database_error(reply).may_have_happened();
   };
   CHECK_FALSE(may_have_happened("NOQUORUM a majority of the nodes can't be reached"));
   CHECK_FALSE(may_have_happened("ERR value too large"));

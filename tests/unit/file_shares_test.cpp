@@ -11,22 +11,22 @@ TEST_CASE("the shares of files never exceed the limit, and the store is served f
   Config config;
   config.node.threads = 1;
   config.node.internal_addr = GENERATE("", "127.0.0.1:7379");
-  const std::size_t program = file_shares_detail::program_files(config);
+  const std::size_t program = file_shares_detail::base_descriptor_count(config);
   for (std::size_t limit = program + 66; limit < 20'000; limit += 1 + limit / 100) {
     INFO(limit);
-    const FileShares shares = file_shares(config, limit);
+    const OpenFileBudget shares = open_file_budget(config, limit);
     REQUIRE(program + shares.total_without_clients() + shares.clients == limit);
-    REQUIRE((limit < 256 || shares.store >= FileShares::kSafeStoreFiles));
+    REQUIRE((limit < 256 || shares.store >= OpenFileBudget::kRecommendedStoreFiles));
   }
 }
 
 TEST_CASE("the shares of files are those of the documented table", "[config]") {
   Config config;
   config.node.threads = 1;
-  CHECK(file_shares(config, 64).clients == 10);
-  CHECK(file_shares(config, 256).clients == 80);
-  CHECK(file_shares(config, 1024).clients == 505);
-  CHECK(file_shares(config, 12'068).clients == 10'256);
+  CHECK(open_file_budget(config, 64).clients == 10);
+  CHECK(open_file_budget(config, 256).clients == 80);
+  CHECK(open_file_budget(config, 1024).clients == 505);
+  CHECK(open_file_budget(config, 12'068).clients == 10'256);
 }
 
 }  // namespace seshat::file_shares_test

@@ -35,8 +35,8 @@ TEST_CASE("SET and DEL in database 0 are operations of version 1, all else is of
   CHECK(set_nx.type == OperationType::kCommand);
   CHECK(set_nx.arguments == Words{"SET", "k", "v", "NX"});
   CHECK(set_nx.max_value_size_bytes == kv::Limits{}.max_value_size_bytes);
-  CHECK(operation_version_of(set.type) == 1);
-  CHECK(operation_version_of(set_nx.type) == 4);
+  CHECK(min_operation_version(set.type) == 1);
+  CHECK(min_operation_version(set_nx.type) == 4);
   for (const Operation& operation :
        {operation_of({"SET", "k", "v"}, 1), operation_of({"DEL", "k"}, 1),
         operation_of({"flushall"}, 1), operation_of({"incr", "k"}, 1)}) {
@@ -140,7 +140,7 @@ TEST_CASE(
   CHECK(taken(OperationType::kDelete, {"key", "other"}));
   CHECK(taken(OperationType::kCommand, {"INCRBY", "key", "1"}));
   CHECK(taken(OperationType::kCommand, {"set", "key", "v", "NOSUCH"}));  // it answers an error
-  CHECK(taken(OperationType::kTime, {}));
+  CHECK(taken(OperationType::kAdvanceClock, {}));
   CHECK_FALSE(taken(OperationType::kSet, {"key"}));
   CHECK_FALSE(taken(OperationType::kSet, {"key", "value", "PX"}));
   CHECK_FALSE(taken(OperationType::kSet, {"longkey", "value"}));
@@ -153,7 +153,7 @@ TEST_CASE(
   CHECK_FALSE(taken(OperationType::kCommand, {"get", "key"}));
   CHECK_FALSE(taken(OperationType::kCommand, {"ping"}));
   CHECK_FALSE(taken(OperationType::kCommand, {"object", "help"}));
-  CHECK_FALSE(taken(OperationType::kTime, {"x"}));
+  CHECK_FALSE(taken(OperationType::kAdvanceClock, {"x"}));
   CHECK_FALSE(taken(OperationType::kRemoveExpired, {"x"}));
   CHECK_FALSE(taken(OperationType::kSetMembership, {"x"}));
   CHECK_FALSE(taken(static_cast<OperationType>(200), {}));
@@ -174,7 +174,7 @@ TEST_CASE(
     for (const Queued& words : commands) views.push_back({0, &words});
     std::vector<std::string> numbers;
     Operation transaction = operation(OperationType::kTransaction, {});
-    transaction.arguments = write_transaction(watched, views, numbers);
+    transaction.arguments = encode_transaction(watched, views, numbers);
     return kv::is_proposable(transaction, limits);
   };
   CHECK(taken({{"key", {}}}, {{"set", "key", "1"}, {"get", "key"}, {"incr", "key"}}));

@@ -54,19 +54,19 @@ cT5sHv5OM/S4N9Jd3rQIFDB8r7ftH8YK9uSvCANKyatXcXTmqb4P5aMP
 // A directory with certificates and keys.
 class Directory : public seshat::tests::TemporaryDir {
  public:
-  [[nodiscard]] Files files() const {
+  [[nodiscard]] PemFiles files() const {
     return {{"cert", write("a.crt", kCertificate)},
             {"key", write("a.key", kKey)},
             {"ca", write("a.crt", kCertificate)}};
   }
-  [[nodiscard]] Files other_files() const {
+  [[nodiscard]] PemFiles other_files() const {
     return {{"cert", write("b.crt", kOtherCertificate)},
             {"key", write("b.key", kOtherKey)},
             {"ca", write("a.crt", kCertificate)}};
   }
 };
 
-Context context(const Files& files, Role role, Verify verify) {
+Context context(const PemFiles& files, Role role, PeerVerification verify) {
   Context loaded;
   const auto fault = loaded.load(files, role, verify);
   REQUIRE(!fault);
@@ -79,12 +79,12 @@ struct Side {
 
   Session::Status take(std::string_view sealed) {
     std::size_t end = read.size();
-    status = session.open(sealed, read, end);
+    status = session.decrypt(sealed, read, end);
     read.resize(end);
     return status;
   }
   [[nodiscard]] std::string sealed(std::string bytes) {
-    REQUIRE(session.seal(bytes));
+    REQUIRE(session.encrypt(bytes));
     return bytes;
   }
 
@@ -98,7 +98,7 @@ void talk(Side& client, Side& server, std::size_t step = 100'000) {
   (void)client.take({});
   for (int round = 0; round < 10; ++round) {
     for (auto [from, to] : {std::pair(&client, &server), std::pair(&server, &client)}) {
-      const std::string bytes = std::exchange(from->session.output(), {});
+      const std::string bytes = std::exchange(from->session.pending_output(), {});
       for (std::size_t at = 0; at < bytes.size(); at += step)
         (void)to->take(bytes.substr(at, step));
     }
@@ -107,8 +107,8 @@ void talk(Side& client, Side& server, std::size_t step = 100'000) {
 
 TEST_CASE("two sides agree, whatever the pieces are that their bytes come in", "[tls]") {
   const Directory dir;
-  const Context of_server = context(dir.files(), Role::kServer, Verify::kYes);
-  const Context of_client = context(dir.files(), Role::kClient, Verify::kYes);
+  const Context of_server = context(dir.files(), Role::kServer, PeerVerification::kYes);
+  const Context of_client = context(dir.files(), Role::kClient, PeerVerification::kYes);
   const std::size_t step = GENERATE(1, 7, 100'000);
   Side server(of_server);
   Side client(of_client, "localhost");
@@ -126,13 +126,13 @@ TEST_CASE("two sides agree, whatever the pieces are that their bytes come in", "
   }
   CHECK(server.read == "hello, " + large);
   client.session.close();
-  CHECK(server.take(client.session.output()) == Session::Status::kClosed);
+  CHECK(server.take(client.session.pending_output()) == Session::Status::kClosed);
 }
 
 TEST_CASE("what came may lie where what it says is put", "[tls]") {
   const Directory dir;
-  const Context of_server = context(dir.files(), Role::kServer, Verify::kNo);
-  const Context of_client = context(dir.files(), Role::kClient, Verify::kYes);
+  const Context of_server = context(dir.files(), Role::kServer, PeerVerification::kNo);
+  const Context of_client = context(dir.files(), Role::kClient, PeerVerification::kYes);
   Side server(of_server);
   Side client(of_client);
   talk(client, server);
@@ -142,11 +142,11 @@ TEST_CASE("what came may lie where what it says is put", "[tls]") {
   // The beginning, then the rest in the same place: more comes out than goes in.
   std::string input = "before" + bytes.substr(0, 30'000);
   std::size_t end = 6;
-  REQUIRE(server.session.open(std::string_view(input).substr(6), input, end) ==
+  REQUIRE(server.session.decrypt(std::string_view(input).substr(6), input, end) ==
           Session::Status::kOpen);
   input.resize(end);
   input += rest;
-  REQUIRE(server.session.open(std::string_view(input).substr(end), input, end) ==
+  REQUIRE(server.session.decrypt(std::string_view(input).substr(end), input, end) ==
           Session::Status::kOpen);
   input.resize(end);
   CHECK(input == "before" + said);
@@ -154,81 +154,82 @@ TEST_CASE("what came may lie where what it says is put", "[tls]") {
 
 TEST_CASE("what breaks TLS ends it, with a reason for people", "[tls]") {
   const Directory dir;
-  const Context of_server = context(dir.files(), Role::kServer, Verify::kYes);
+  const Context of_server = context(dir.files(), Role::kServer, PeerVerification::kYes);
   Side server(of_server);
   SECTION("bytes as they are") {
     CHECK(server.take("*1\r\n$4\r\nPING\r\n") == Session::Status::kFailed);
-    CHECK(server.session.problem() == "received data is not TLS");
+    CHECK(server.session.failure_reason() == "received data is not TLS");
   }
   SECTION("HTTP") {
     CHECK(server.take("GET / HTTP/1.1\r\n\r\n") == Session::Status::kFailed);
-    CHECK(server.session.problem() == "received data is not TLS");
+    CHECK(server.session.failure_reason() == "received data is not TLS");
   }
   SECTION("no certificate") {
-    Files none = dir.files();
+    PemFiles none = dir.files();
     none.certificate.path = none.private_key.path = "";
-    const Context of_client = context(none, Role::kClient, Verify::kYes);
+    const Context of_client = context(none, Role::kClient, PeerVerification::kYes);
     Side client(of_client);
     talk(client, server);
     CHECK(server.status == Session::Status::kFailed);
-    CHECK(server.session.problem() == "it sent no certificate, but needs one");
+    CHECK(server.session.failure_reason() == "it sent no certificate, but needs one");
     CHECK(client.status == Session::Status::kFailed);
   }
   SECTION("a certificate of somebody else") {
-    const Context of_client = context(dir.other_files(), Role::kClient, Verify::kYes);
+    const Context of_client = context(dir.other_files(), Role::kClient, PeerVerification::kYes);
     Side client(of_client);
     talk(client, server);
-    CHECK_THAT(server.session.problem(), StartsWith("its certificate was refused: self"));
+    CHECK_THAT(server.session.failure_reason(), StartsWith("its certificate was refused: self"));
   }
   SECTION("another host") {
-    const Context of_client = context(dir.files(), Role::kClient, Verify::kYes);
+    const Context of_client = context(dir.files(), Role::kClient, PeerVerification::kYes);
     Side client(of_client, GENERATE(as<std::string>(), "elsewhere", "127.0.0.1"));
     talk(client, server);
     CHECK(client.status == Session::Status::kFailed);
-    CHECK_THAT(client.session.problem(), ContainsSubstring("mismatch"));
+    CHECK_THAT(client.session.failure_reason(), ContainsSubstring("mismatch"));
     CHECK(!server.session.is_established());
   }
   SECTION("a changed byte") {
-    const Context of_client = context(dir.files(), Role::kClient, Verify::kYes);
+    const Context of_client = context(dir.files(), Role::kClient, PeerVerification::kYes);
     Side client(of_client);
     talk(client, server);
     std::string bytes = client.sealed("hello");
     bytes.back() ^= 1;
     CHECK(server.take(bytes) == Session::Status::kFailed);
     CHECK(server.read.empty());
-    CHECK(!server.session.problem().empty());
+    CHECK(!server.session.failure_reason().empty());
   }
   std::string more = "more";
-  CHECK(!server.session.seal(more));
+  CHECK(!server.session.encrypt(more));
   CHECK(server.take("more") == Session::Status::kFailed);
 }
 
 TEST_CASE("files that are of no use are named, with what is wrong", "[tls]") {
   const Directory dir;
-  const auto fault = [](const Files& files) {
+  const auto fault = [](const PemFiles& files) {
     Context loaded;
-    return loaded.load(files, Role::kServer, Verify::kYes).value_or(Fault{});
+    return loaded.load(files, Role::kServer, PeerVerification::kYes).value_or(PemFileProblem{});
   };
-  Files files = dir.files();
-  CHECK(fault(files).key.empty());
+  PemFiles files = dir.files();
+  CHECK(fault(files).setting_name.empty());
   files.private_key.path = dir.write("b.key", kOtherKey);
-  CHECK(fault(files).key == "key");
+  CHECK(fault(files).setting_name == "key");
   CHECK(fault(files).what == "is not the key of the certificate in " + files.certificate.path);
   files.private_key.path = dir.write("empty", "");
   CHECK(fault(files).what == "can't be read: it is empty");
   files = dir.files();
-  files.authority.path = dir.write("text", "text");
-  CHECK(fault(files).key == "ca");
+  files.ca_certificates.path = dir.write("text", "text");
+  CHECK(fault(files).setting_name == "ca");
   CHECK_THAT(fault(files).what, StartsWith("must be certificates of authorities in PEM form"));
-  files.authority.path = "/nowhere";
+  files.ca_certificates.path = "/nowhere";
   CHECK(fault(files).what == "can't be read: No such file or directory");
 }
 
 TEST_CASE("a certificate that its authority has not signed is known before others see it",
           "[tls]") {
   const Directory dir;
-  CHECK(!context(dir.files(), Role::kServer, Verify::kYes).why_not_signed_by_authority());
-  CHECK(context(dir.other_files(), Role::kServer, Verify::kYes).why_not_signed_by_authority());
+  CHECK(!context(dir.files(), Role::kServer, PeerVerification::kYes).why_not_signed_by_authority());
+  CHECK(context(dir.other_files(), Role::kServer, PeerVerification::kYes)
+            .why_not_signed_by_authority());
 }
 
 }  // namespace

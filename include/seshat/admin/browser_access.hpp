@@ -46,21 +46,21 @@ class AccessTokens {
   // because it derives the signing key.
   [[nodiscard]] std::string issue(const std::string& password, std::uint64_t now_secs);
   // Returns whether `token` is correctly signed and has not expired.
-  [[nodiscard]] bool accepts(std::string_view token, const std::string& password,
-                             std::uint64_t now_secs);
+  [[nodiscard]] bool is_valid(std::string_view token, const std::string& password,
+                              std::uint64_t now_secs);
 
  private:
   static constexpr unsigned kPbkdf2Iterations = 100'000;
   static constexpr std::size_t kHashBytes = 32;
 
-  // Derives `key_` from `password`, unless that was done already. Returns false if the password is
+  // Derives `signing_key_` from `password`, unless that was done already. Returns false if the password is
   // empty or GnuTLS fails.
   [[nodiscard]] bool derive_key(const std::string& password);
   // Returns the HMAC-SHA256 of a token's expiry time as hex digits, or "" if GnuTLS fails.
   [[nodiscard]] std::string signature(std::string_view expiry) const;
 
-  std::string password_;  // the password that `key_` was derived from; empty: no key
-  std::array<unsigned char, kHashBytes> key_{};
+  std::string password_;  // the password that `signing_key_` was derived from; empty: no key
+  std::array<unsigned char, kHashBytes> signing_key_{};
 };
 
 inline std::string AccessTokens::issue(const std::string& password, std::uint64_t now_secs) {
@@ -72,8 +72,8 @@ inline std::string AccessTokens::issue(const std::string& password, std::uint64_
 
 // Returns whether `token` is correctly signed and has not expired. The signature is checked first,
 // so that the response to a forged token reveals nothing about this node's clock.
-inline bool AccessTokens::accepts(std::string_view token, const std::string& password,
-                                  std::uint64_t now_secs) {
+inline bool AccessTokens::is_valid(std::string_view token, const std::string& password,
+                                   std::uint64_t now_secs) {
   const std::size_t dot = token.find('.');
   if (dot == std::string_view::npos || !derive_key(password)) return false;
   const std::string_view expiry = token.substr(0, dot);
@@ -95,15 +95,15 @@ inline bool AccessTokens::derive_key(const std::string& password) {
   const gnutls_datum_t salt = datum("seshat: tokens for event streams");
   const bool done =
       !password.empty() && gnutls_pbkdf2(GNUTLS_MAC_SHA256, &secret, &salt, kPbkdf2Iterations,
-                                         key_.data(), key_.size()) == 0;
+                                         signing_key_.data(), signing_key_.size()) == 0;
   password_ = done ? password : std::string();
   return done;
 }
 
 inline std::string AccessTokens::signature(std::string_view expiry) const {
   std::array<unsigned char, kHashBytes> hash{};
-  if (gnutls_hmac_fast(GNUTLS_MAC_SHA256, key_.data(), key_.size(), expiry.data(), expiry.size(),
-                       hash.data()) != 0) {
+  if (gnutls_hmac_fast(GNUTLS_MAC_SHA256, signing_key_.data(), signing_key_.size(), expiry.data(),
+                       expiry.size(), hash.data()) != 0) {
     return {};
   }
   std::string digits;
@@ -137,10 +137,10 @@ inline std::string sha256_base64(std::string_view text) {
 // Returns the hashes of the inline scripts in `page`, for the script-src directive of the
 // Content-Security-Policy. Each <script> tag without attributes adds a space and 'sha256-...'.
 [[nodiscard]] inline std::string script_hashes(std::string_view page) {
-  constexpr std::string_view kBegin = "<script>";
+  constexpr std::string_view kScriptTag = "<script>";
   std::string hashes;
-  for (std::size_t at = 0; (at = page.find(kBegin, at)) != std::string_view::npos;) {
-    at += kBegin.size();
+  for (std::size_t at = 0; (at = page.find(kScriptTag, at)) != std::string_view::npos;) {
+    at += kScriptTag.size();
     const std::string_view script = page.substr(at, page.find("</script", at) - at);
     hashes += " 'sha256-" + admin_detail::sha256_base64(script) + "'";
   }
@@ -150,9 +150,9 @@ inline std::string sha256_base64(std::string_view text) {
 // Returns the value of the Content-Security-Policy header. The policy lets the page connect to
 // `members`, the HTTP addresses of all nodes. A policy can't name an IPv6 address, so such an
 // address makes it allow every host.
-[[nodiscard]] inline std::string content_policy(std::string_view script_hashes,
-                                                const std::vector<std::string>& members,
-                                                bool has_tls) {
+[[nodiscard]] inline std::string content_security_policy(std::string_view script_hashes,
+                                                         const std::vector<std::string>& members,
+                                                         bool has_tls) {
   const std::string scheme = has_tls ? "https:" : "http:";
   std::string connect_sources = "'self'";
   for (const std::string& member : members) {

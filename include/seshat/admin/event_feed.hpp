@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/admin/event_feed.hpp - events on their way from the event loop to the streams of browsers.
 //
-//   event loop ── write() ──> [ arriving ] ── take() ──> [ kMaxBatches batches ] ──> read() of each
+//   event loop ── write() ──> [ arriving ] ── collect_new_events() ──> [ kMaxBatches batches ] ──> read() of each
 //                                                                                    stream
 //
 // All streams share the batches, so a stream costs little memory. A stream that is too slow misses
 // events, and continues with an overview: events that describe the whole state.
 //
-// Bounds:  kMaxBatchBytes for each batch. If the reader does not take() in time, further events are
+// Bounds:  kMaxBatchBytes for each batch. If the reader does not collect_new_events() in time, further events are
 //          left out. Streams are told how many they have missed.
-// Threads: write() and begin_overview() on one thread, everything else on another. Neither ever
+// Threads: write() and begin_state_dump() on one thread, everything else on another. Neither ever
 //          waits long for the other: both hold the lock only to add a line or to swap two pointers.
 #ifndef SESHAT_ADMIN_EVENT_FEED_HPP
 #define SESHAT_ADMIN_EVENT_FEED_HPP
@@ -41,22 +41,22 @@ class EventFeed {
   // ---- The writer
   // Appends an event. `line` is a JSON object without a line break.
   void write(std::string_view line) {
-    constexpr std::string_view kBegin = "data: ";
-    constexpr std::string_view kEnd = "\n\n";
+    constexpr std::string_view kEventPrefix = "data: ";
+    constexpr std::string_view kEventSuffix = "\n\n";
     const std::lock_guard lock(mutex_);
     const std::uint64_t number = next_event_number_++;
-    // Drop the event if the buffer is full. All later events are dropped too until the next take(),
+    // Drop the event if the buffer is full. All later events are dropped too until the next collect_new_events(),
     // which keeps the event numbers in a batch contiguous.
-    incoming_bytes_ += kBegin.size() + line.size() + kEnd.size();
+    incoming_bytes_ += kEventPrefix.size() + line.size() + kEventSuffix.size();
     if (incoming_bytes_ > kMaxBatchBytes) return;
     if (incoming_batches_.empty()) incoming_batches_.push_back({{}, number, number});
-    incoming_batches_.back().text.append(kBegin).append(line).append(kEnd);
+    incoming_batches_.back().text.append(kEventPrefix).append(line).append(kEventSuffix);
     incoming_batches_.back().end_event = number + 1;
   }
 
   // Marks the start of an overview, a series of events that describe the whole current state. A new
   // stream starts reading at the latest overview.
-  void begin_overview() {
+  void begin_state_dump() {
     const std::lock_guard lock(mutex_);
     if (incoming_bytes_ > kMaxBatchBytes) return;
     incoming_batches_.push_back({{}, next_event_number_, next_event_number_, true});
@@ -64,23 +64,23 @@ class EventFeed {
 
   // ---- The reader
   // Makes all written events available to streams. Returns false if there were none.
-  bool take() {
+  bool collect_new_events() {
     std::vector<Batch> arrived;
     {
       const std::lock_guard lock(mutex_);
       arrived.swap(incoming_batches_);
       incoming_bytes_ = 0;
     }
-    for (Batch& batch : arrived) add(std::move(batch));
+    for (Batch& batch : arrived) add_batch(std::move(batch));
     return !arrived.empty();
   }
 
   // Adds an empty comment line of the server-sent events protocol, to keep idle connections alive.
-  void add_keepalive() { add({":\n\n", end_event_number_, end_event_number_}); }
+  void add_keepalive() { add_batch({":\n\n", end_event_number_, end_event_number_}); }
 
-  // Discards all events, including those that take() has not collected yet.
+  // Discards all events, including those that collect_new_events() has not collected yet.
   void clear() {
-    (void)take();
+    (void)collect_new_events();
     first_batch_number_ = end_batch_number();
     batches_.clear();
   }
@@ -91,7 +91,7 @@ class EventFeed {
     std::string text;               // server-sent events: "data: {...}\n\n"
     std::uint64_t first_event = 0;  // sequence number of the first event
     std::uint64_t end_event = 0;    // sequence number of the last event, plus 1
-    bool is_overview = false;       // the batch begins with events that describe the whole state
+    bool is_state_dump = false;     // the batch begins with events that describe the whole state
   };
 
  public:
@@ -106,10 +106,11 @@ class EventFeed {
 
   // Returns the cursor for a new stream. It points at the latest overview (a description of the
   // whole state), or at the end of the feed if that overview was already discarded.
-  [[nodiscard]] Cursor begin() const {
+  [[nodiscard]] Cursor make_cursor() const {
     Cursor cursor;
-    cursor.next_batch_number_ =
-        overview_batch_number_ >= first_batch_number_ ? overview_batch_number_ : end_batch_number();
+    cursor.next_batch_number_ = state_dump_batch_number_ >= first_batch_number_
+                                    ? state_dump_batch_number_
+                                    : end_batch_number();
     return cursor;
   }
 
@@ -132,8 +133,8 @@ class EventFeed {
   }
 
   // Appends `batch` to the feed. Drops the oldest batch if there are more than kMaxBatches.
-  void add(Batch batch) {
-    if (batch.is_overview) overview_batch_number_ = end_batch_number();
+  void add_batch(Batch batch) {
+    if (batch.is_state_dump) state_dump_batch_number_ = end_batch_number();
     end_event_number_ = batch.end_event;
     batches_.push_back(std::make_shared<const Batch>(std::move(batch)));
     if (batches_.size() <= kMaxBatches) return;
@@ -146,7 +147,7 @@ class EventFeed {
   [[nodiscard]] bool advance(Cursor& cursor) const {
     std::uint64_t next = cursor.next_batch_number_;
     if (next < first_batch_number_)
-      next = std::max(overview_batch_number_, first_batch_number_);  // the stream fell behind
+      next = std::max(state_dump_batch_number_, first_batch_number_);  // the stream fell behind
     if (next == end_batch_number()) return false;
     const std::shared_ptr<const Batch>& batch = batches_[next - first_batch_number_];
     const bool is_new = cursor.batch_ == nullptr;
@@ -179,7 +180,7 @@ class EventFeed {
   std::uint64_t first_batch_number_ = 0;  // sequence number of the oldest batch in `batches_`
   // Sequence number of the latest batch that describes the whole state. That batch may already have
   // been removed from `batches_`.
-  std::uint64_t overview_batch_number_ = 0;
+  std::uint64_t state_dump_batch_number_ = 0;
   std::uint64_t end_event_number_ = 0;  // sequence number after the last event in `batches_`
 };
 

@@ -3,7 +3,7 @@
 //
 //   accept ──> read the request ──> refuse, or show the page ──> send ──> close
 //                                        │         ^
-//                                        v         │ publish(), or kMetricsTimeoutMs have passed
+//                                        v         │ publish_metrics(), or kMetricsTimeoutMs have passed
 //                                   wait for metrics
 //
 // Bounds:  the size of a request, and the time from accept to close: a client that exceeds one is
@@ -63,7 +63,7 @@ namespace seshat {
 
 // The open event streams: one for each browser that reads GET /events.
 //
-//   open() ──> MHD_Response ── read() ──> browser
+//   open() ──> MHD_Response ── on_stream_read() ──> browser
 //                                │ ^
 //     suspended: has read all    v │ deliver_events(): new events, or a comment after kKeepaliveInterval
 //
@@ -99,9 +99,11 @@ class EventStreams {
     }
     (void)::setsockopt(socket, SOL_SOCKET, SO_SNDBUF, &kSocketBufferBytes,
                        sizeof(kSocketBufferBytes));
-    Stream& stream = streams_.emplace_back(Stream{*this, connection, deadline, feed_.begin()});
+    Stream& stream =
+        streams_.emplace_back(Stream{*this, connection, deadline, feed_.make_cursor()});
     MHD_Response* response = MHD_create_response_from_callback(
-        MHD_SIZE_UNKNOWN, kBlockBytes, &EventStreams::read, &stream, &EventStreams::close);
+        MHD_SIZE_UNKNOWN, kReadBlockBytes, &EventStreams::on_stream_read, &stream,
+        &EventStreams::on_stream_closed);
     if (response == nullptr) streams_.pop_back();
     return response;
   }
@@ -115,7 +117,7 @@ class EventStreams {
       is_collecting_events_ = false;
       return set_events_enabled_(false);
     }
-    if (feed_.take()) {
+    if (feed_.collect_new_events()) {
       last_event_at_ = now;
     } else if (now > last_event_at_ + kKeepaliveInterval) {
       last_event_at_ = now;
@@ -154,7 +156,7 @@ class EventStreams {
   // A client that reads nothing from its event stream for this long is disconnected.
   static constexpr std::chrono::milliseconds kStallTimeout{60'000};
   // How many bytes of an event stream libmicrohttpd requests at a time.
-  static constexpr std::size_t kBlockBytes = 8 * 1024;
+  static constexpr std::size_t kReadBlockBytes = 8 * 1024;
   // Size of the kernel's send buffer for one stream. By default it can grow to several MB.
   static constexpr int kSocketBufferBytes = 64 * 1024;
 
@@ -170,7 +172,8 @@ class EventStreams {
 
   // Copies the next bytes of a stream to `out`, or suspends the connection if there are none.
   // libmicrohttpd calls this when it can send more.
-  static ssize_t read(void* stream, std::uint64_t /*position*/, char* out, std::size_t size) {
+  static ssize_t on_stream_read(void* stream, std::uint64_t /*position*/, char* out,
+                                std::size_t size) {
     constexpr std::string_view kPreamble = "retry: 1000\n\n";  // browsers reconnect after 1 s
     auto& self = *static_cast<Stream*>(stream);
     self.deadline = Clock::now() + kStallTimeout;
@@ -186,7 +189,7 @@ class EventStreams {
   }
 
   // Destroys `stream`. libmicrohttpd calls this function when it frees the stream's response.
-  static void close(void* stream) {
+  static void on_stream_closed(void* stream) {
     EventStreams& owner = static_cast<Stream*>(stream)->owner;
     owner.streams_.remove_if([&](const Stream& other) { return &other == stream; });
     owner.last_stream_closed_at_ = Clock::now();
@@ -205,14 +208,14 @@ class EventStreams {
 class HttpServer final : public HttpEndpoint {
  public:
   explicit HttpServer(Options options)
-      : listener_fd_(options.listener),
+      : listener_fd_(options.listener_fd),
         request_metrics_(std::move(options.request_metrics)),
         max_connection_time_(options.max_connection_time),
         max_connections_(options.max_connections),
-        access_(std::move(options.access)),
-        tls_(std::move(options.tls)),
-        streams_(std::move(options.listen)) {
-    access_.needs_certificate = !tls_.authority.empty();
+        access_rules_(std::move(options.access)),
+        tls_files_(std::move(options.tls)),
+        streams_(std::move(options.set_events_enabled)) {
+    access_rules_.needs_certificate = !tls_files_.ca_certificate.empty();
   }
 
   ~HttpServer() override {
@@ -243,7 +246,7 @@ class HttpServer final : public HttpEndpoint {
 
   // ---- Any thread
 
-  void publish(std::shared_ptr<const ServerMetrics> metrics) override {
+  void publish_metrics(std::shared_ptr<const ServerMetrics> metrics) override {
     PublishedMetrics next{std::move(metrics), Clock::now()};
     {
       const std::lock_guard lock(mutex_);
@@ -258,15 +261,15 @@ class HttpServer final : public HttpEndpoint {
 
   void set_password(std::string password) override {
     const std::lock_guard lock(mutex_);
-    if (!password.empty() && password != access_.password) has_new_password_ = true;
-    access_.password = std::move(password);
+    if (!password.empty() && password != access_rules_.password) has_new_password_ = true;
+    access_rules_.password = std::move(password);
     wake();
   }
 
   // Sets the HTTP addresses of all nodes of the cluster.
-  void set_members(std::vector<std::string> addresses) override {
+  void set_member_addresses(std::vector<std::string> addresses) override {
     const std::lock_guard lock(mutex_);
-    access_.members = std::move(addresses);
+    access_rules_.member_addresses = std::move(addresses);
   }
 
   void set_tls(HttpsFiles tls) override {
@@ -277,7 +280,7 @@ class HttpServer final : public HttpEndpoint {
     wake();
   }
 
-  [[nodiscard]] EventFeed& events() override { return streams_.feed(); }
+  [[nodiscard]] EventFeed& event_feed() override { return streams_.feed(); }
 
  private:
   using Clock = std::chrono::steady_clock;
@@ -310,7 +313,7 @@ class HttpServer final : public HttpEndpoint {
 
   [[nodiscard]] Result<void> start_daemon() {
     const bool has_epoll = MHD_is_feature_supported(MHD_FEATURE_EPOLL) == MHD_YES;
-    const bool has_tls = !tls_.certificate.empty();
+    const bool has_tls = !tls_files_.certificate.empty();
     unsigned flags = MHD_ALLOW_SUSPEND_RESUME;
     if (has_epoll) flags |= MHD_USE_EPOLL;
     if (has_tls) flags |= MHD_USE_TLS;
@@ -318,9 +321,9 @@ class HttpServer final : public HttpEndpoint {
     const auto add = [&](MHD_OPTION option, std::string& text) {
       if (!text.empty()) files.push_back({option, 0, text.data()});
     };
-    add(MHD_OPTION_HTTPS_MEM_CERT, tls_.certificate);
-    add(MHD_OPTION_HTTPS_MEM_KEY, tls_.private_key);
-    add(MHD_OPTION_HTTPS_MEM_TRUST, tls_.authority);
+    add(MHD_OPTION_HTTPS_MEM_CERT, tls_files_.certificate);
+    add(MHD_OPTION_HTTPS_MEM_KEY, tls_files_.private_key);
+    add(MHD_OPTION_HTTPS_MEM_TRUST, tls_files_.ca_certificate);
     files.push_back({MHD_OPTION_END, 0, nullptr});
     daemon_ = MHD_start_daemon(flags, 0, nullptr, nullptr, &HttpServer::on_request, this,  //
                                MHD_OPTION_LISTEN_SOCKET, listener_fd_,                     //
@@ -340,8 +343,8 @@ class HttpServer final : public HttpEndpoint {
     {
       const std::lock_guard lock(mutex_);
       if (!new_tls_files_) return;
-      tls_ = *std::exchange(new_tls_files_, std::nullopt);
-      access_.needs_certificate = !tls_.authority.empty();
+      tls_files_ = *std::exchange(new_tls_files_, std::nullopt);
+      access_rules_.needs_certificate = !tls_files_.ca_certificate.empty();
     }
     for (const Client* client : clients_awaiting_metrics_)
       MHD_resume_connection(client->connection);
@@ -357,12 +360,12 @@ class HttpServer final : public HttpEndpoint {
   void run() {
     name_this_thread("seshat-http");
     while (!is_stopping_) {
-      const bool has_waited = wait();
+      const bool has_waited = wait_for_activity();
       apply_new_tls_files();
       if (is_stopping_) return;
       take_published_metrics();
       resume_waiting_clients();
-      if (has_new_password_.exchange(false)) end_streams();
+      if (has_new_password_.exchange(false)) close_event_streams();
       streams_.deliver_events();
       // Run libmicrohttpd after resuming connections, so that it serves them at once.
       const unsigned wait_ms = has_waited ? 0 : std::min(max_wait_ms(), 20U);
@@ -374,7 +377,7 @@ class HttpServer final : public HttpEndpoint {
 
   // Waits for socket activity, wake() or a deadline. Without epoll, it returns false at once; the
   // caller must then wait inside libmicrohttpd, and notices wake() a little later.
-  [[nodiscard]] bool wait() {
+  [[nodiscard]] bool wait_for_activity() {
 #if __has_include(<sys/eventfd.h>)
     const MHD_DaemonInfo* epoll = MHD_get_daemon_info(daemon_, MHD_DAEMON_INFO_EPOLL_FD);
     if (epoll == nullptr || epoll->epoll_fd < 0 || wake_fd_ < 0) return false;
@@ -428,7 +431,7 @@ class HttpServer final : public HttpEndpoint {
     std::erase_if(clients_awaiting_metrics_, [&](const Client* client) {
       const bool has_timed_out =
           now >= *client->metrics_wait_started_at + std::chrono::milliseconds(kMetricsTimeoutMs);
-      if (!has_timed_out && !has_metrics_for(*client, now)) return false;
+      if (!has_timed_out && !has_fresh_metrics_for(*client, now)) return false;
       MHD_resume_connection(client->connection);
       return true;
     });
@@ -441,7 +444,7 @@ class HttpServer final : public HttpEndpoint {
     }
   }
 
-  void end_streams() {
+  void close_event_streams() {
     streams_.expire_all_streams();
     disconnect_overdue_clients();
   }
@@ -483,7 +486,7 @@ class HttpServer final : public HttpEndpoint {
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
     const sockaddr* from =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
-    evictable_clients_.add(++last_client_id_, host_bytes(from));
+    evictable_clients_.add(++last_client_id_, raw_ip_address(from));
     return clients_.emplace_back(
         Client{last_client_id_, connection, socket, Clock::now() + max_connection_time_});
   }
@@ -497,7 +500,7 @@ class HttpServer final : public HttpEndpoint {
   }
 
   // Returns the raw bytes of the IPv4 or IPv6 address, without the port.
-  [[nodiscard]] static std::string_view host_bytes(const sockaddr* address) {
+  [[nodiscard]] static std::string_view raw_ip_address(const sockaddr* address) {
     const auto bytes = [](const auto& host) {
       return std::string_view(reinterpret_cast<const char*>(&host), sizeof(host));
     };
@@ -523,18 +526,19 @@ class HttpServer final : public HttpEndpoint {
     // overwrites the result of the previous call.
     auto& client = *static_cast<Client*>(
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context);
-    return static_cast<HttpServer*>(self)->answer(client,
-                                                  {.method = method,
-                                                   .path = url,
-                                                   .host = header("Host"),
-                                                   .origin = header("Origin"),
-                                                   .authorization = header("Authorization"),
-                                                   .has_certificate = has_certificate(connection),
-                                                   .fetch_site = header("Sec-Fetch-Site")},
-                                                  token == nullptr ? "" : token);
+    return static_cast<HttpServer*>(self)->handle_request(
+        client,
+        {.method = method,
+         .path = url,
+         .host = header("Host"),
+         .origin = header("Origin"),
+         .authorization = header("Authorization"),
+         .has_valid_certificate = has_valid_certificate(connection),
+         .fetch_site = header("Sec-Fetch-Site")},
+        token == nullptr ? "" : token);
   }
 
-  [[nodiscard]] static bool has_certificate(MHD_Connection* connection) {
+  [[nodiscard]] static bool has_valid_certificate(MHD_Connection* connection) {
     const MHD_ConnectionInfo* info =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION);
     if (info == nullptr || info->tls_session == nullptr) return false;
@@ -544,27 +548,28 @@ class HttpServer final : public HttpEndpoint {
   }
 
   // Queues the response to `request`, or suspends the connection until fresh metrics arrive.
-  [[nodiscard]] MHD_Result answer(Client& client, HttpRequest request, std::string_view token) {
+  [[nodiscard]] MHD_Result handle_request(Client& client, HttpRequest request,
+                                          std::string_view token) {
     const Page* page = find_page(request.path);
-    HttpAccess access;
+    HttpAccessRules access;
     {
       const std::lock_guard lock(mutex_);
-      access = access_;
+      access = access_rules_;
     }
-    if (page != nullptr && page->is_stream() && !token.empty()) {
-      request.has_token = access_tokens_.accepts(token, access.password, now_secs());
+    if (page != nullptr && page->is_event_stream() && !token.empty()) {
+      request.has_valid_token = access_tokens_.is_valid(token, access.password, now_secs());
     }
-    if (const std::optional<HttpAnswer> refusal = refuse(request, page, access)) {
-      return send(client, make_response(*refusal, pages::kText));
+    if (const std::optional<PageResponse> refusal = check_request(request, page, access)) {
+      return queue_response(client, make_response(*refusal, pages::kTextContentType));
     }
-    if (page->needs != Page::Needs::kMetrics) {
+    if (page->required_input != Page::RequiredInput::kMetrics) {
       const Response response =
-          page->is_stream() ? open_stream(client) : render_without_metrics(*page, access);
+          page->is_event_stream() ? open_stream(client) : render_without_metrics(*page, access);
       if (response.response == nullptr) return MHD_NO;
-      if (page->audience == Page::Audience::kMembers) allow_origin(response, request.origin);
-      return send(client, response);
+      if (page->audience == Page::Audience::kMembers) add_cors_headers(response, request.origin);
+      return queue_response(client, response);
     }
-    const bool has_metrics = has_metrics_for(client, Clock::now());
+    const bool has_metrics = has_fresh_metrics_for(client, Clock::now());
     if (!has_metrics && !client.metrics_wait_started_at) {
       client.metrics_wait_started_at = Clock::now();
       clients_awaiting_metrics_.push_back(&client);
@@ -572,74 +577,74 @@ class HttpServer final : public HttpEndpoint {
       if (!std::exchange(has_requested_metrics_, true)) request_metrics_();
       return MHD_YES;
     }
-    return send(client, show(*page, has_metrics));
+    return queue_response(client, render_with_metrics(*page, has_metrics));
   }
 
-  [[nodiscard]] static MHD_Result send(const Client& client, const Response& response) {
+  [[nodiscard]] static MHD_Result queue_response(const Client& client, const Response& response) {
     return MHD_queue_response(client.connection, response.status, response.response.get());
   }
 
   [[nodiscard]] Response open_stream(Client& client) {
     if (streams_.count() >= std::min(EventStreams::kMaxStreams, max_connections_ / 2)) {
-      return make_response({503, "too many event streams are open\n"}, pages::kText);
+      return make_response({503, "too many event streams are open\n"}, pages::kTextContentType);
     }
     evictable_clients_.remove(client.id);
     Response response{200, {}};
     response.response.reset(streams_.open(client.connection, client.socket, client.deadline));
-    if (response.response != nullptr) add_common_headers(response, pages::kEventStreamType);
+    if (response.response != nullptr) add_common_headers(response, pages::kEventStreamContentType);
     return response;
   }
 
   // Returns whether the cached metrics are recent enough to answer the request of `client`.
-  [[nodiscard]] bool has_metrics_for(const Client& client, Clock::time_point now) const {
+  [[nodiscard]] bool has_fresh_metrics_for(const Client& client, Clock::time_point now) const {
     return latest_metrics_.metrics != nullptr &&
            latest_metrics_.published_at + std::chrono::milliseconds(kMaxMetricsAgeMs) >=
                client.metrics_wait_started_at.value_or(now);
   }
 
   // Returns the response for a page that needs metrics. It is cached until new metrics arrive.
-  [[nodiscard]] const Response& show(const Page& page, bool has_metrics) {
-    AdminView view;
+  [[nodiscard]] const Response& render_with_metrics(const Page& page, bool has_metrics) {
+    PageContext view;
     view.metrics = has_metrics ? latest_metrics_.metrics.get() : nullptr;
     view.has_started = loop_ran_at_ms_.load(std::memory_order_relaxed) != 0;
     if (!has_metrics) {
-      return no_metrics_response_ = make_response(page.show(view), page.content_type);
+      return no_metrics_response_ = make_response(page.render(view), page.content_type);
     }
     Response& response = cached_responses_[&page];
     if (response.response == nullptr) {
-      response = make_response(page.show(view), page.content_type);
+      response = make_response(page.render(view), page.content_type);
     }
     return response;
   }
 
-  [[nodiscard]] Response render_without_metrics(const Page& page, const HttpAccess& access) {
-    AdminView view;
+  [[nodiscard]] Response render_without_metrics(const Page& page, const HttpAccessRules& access) {
+    PageContext view;
     const std::uint64_t loop_ran_at_ms = loop_ran_at_ms_.load(std::memory_order_relaxed);
     view.has_started = loop_ran_at_ms != 0;
     view.loop_inactive_ms = clock_.now_ms() - std::min(loop_ran_at_ms, clock_.now_ms());
-    if (page.needs == Page::Needs::kToken && !access.password.empty()) {
+    if (page.required_input == Page::RequiredInput::kToken && !access.password.empty()) {
       view.token = access_tokens_.issue(access.password, now_secs());
     }
-    if (page.needs == Page::Needs::kClusterPage) {
+    if (page.required_input == Page::RequiredInput::kClusterPage) {
       view.cluster_page = kRaftPage;
-      view.content_policy =
-          content_policy(script_hashes_, access.members, !tls_.certificate.empty());
+      view.content_security_policy = content_security_policy(
+          script_hashes_, access.member_addresses, !tls_files_.certificate.empty());
     }
-    return make_response(page.show(view), page.content_type);
+    return make_response(page.render(view), page.content_type);
   }
 
   [[nodiscard]] static std::uint64_t now_secs() { return wall_clock_us() / 1'000'000; }
 
-  [[nodiscard]] static Response make_response(const HttpAnswer& answer, std::string_view type) {
+  [[nodiscard]] static Response make_response(const PageResponse& answer, std::string_view type) {
     std::string body = answer.body;
     Response made{answer.status, {}};
     made.response.reset(
         MHD_create_response_from_buffer(body.size(), body.data(), MHD_RESPMEM_MUST_COPY));
-    add_common_headers(made, answer.status == 200 ? type : pages::kText);
+    add_common_headers(made, answer.status == 200 ? type : pages::kTextContentType);
     if (answer.status == 401) add_header(made, "WWW-Authenticate", "Basic realm=\"seshat\"");
     if (answer.status == 405) add_header(made, "Allow", "GET");
-    if (!answer.content_policy.empty()) {
-      add_header(made, "Content-Security-Policy", answer.content_policy);
+    if (!answer.content_security_policy.empty()) {
+      add_header(made, "Content-Security-Policy", answer.content_security_policy);
     }
     return made;
   }
@@ -657,9 +662,9 @@ class HttpServer final : public HttpEndpoint {
     add_header(response, "Connection", "close");
   }
 
-  // Adds the CORS headers that let `origin` read the response. refuse() has checked the origin.
+  // Adds the CORS headers that let `origin` read the response. check_request() has checked the origin.
   // Allow-Credentials is needed for client certificates, too.
-  static void allow_origin(const Response& response, std::string_view origin) {
+  static void add_cors_headers(const Response& response, std::string_view origin) {
     if (origin.empty()) return;
     add_header(response, "Access-Control-Allow-Origin", origin);
     add_header(response, "Access-Control-Allow-Credentials", "true");
@@ -677,13 +682,13 @@ class HttpServer final : public HttpEndpoint {
   std::atomic<std::uint64_t> loop_ran_at_ms_{0};  // 0: the event loop has not started yet
 
   std::mutex mutex_;  // guards the next three members
-  HttpAccess access_;
+  HttpAccessRules access_rules_;
   // Newly published metrics that have not been moved to `latest_metrics_` yet.
   PublishedMetrics incoming_metrics_;
   std::optional<HttpsFiles> new_tls_files_;
 
   // Only the server's thread uses the members below.
-  HttpsFiles tls_;
+  HttpsFiles tls_files_;
   BootClock clock_;
   std::list<Client> clients_;
   UnauthenticatedConnections

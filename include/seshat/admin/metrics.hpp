@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/admin/metrics.hpp - the page /metrics: all metrics of a node, with their names and labels.
 //
-//   event loop ── ServerMetrics ──> metrics_page() ──> Prometheus
+//   event loop ── ServerMetrics ──> render_metrics_page() ──> Prometheus
 //
 // The page has at most kMaxSeries series, whatever clients send: only commands that exist have
 // labels. If there are many groups, peers or commands, the busiest have labels of their own, and the
@@ -9,7 +9,7 @@
 //
 // docs/monitoring.md explains the metrics.
 //
-// Threads: a ServerMetrics does not change once it is published; any thread may call metrics_page().
+// Threads: a ServerMetrics does not change once it is published; any thread may call render_metrics_page().
 // Needs:   base/histogram.hpp, node/metrics.hpp.
 #ifndef SESHAT_ADMIN_METRICS_HPP
 #define SESHAT_ADMIN_METRICS_HPP
@@ -41,13 +41,13 @@
 namespace seshat {
 
 struct CommandMetrics {
-  std::string_view name;     // points into the command table, which is never freed
-  Histogram took;            // durations of the command's calls
-  std::uint64_t failed = 0;  // number of calls that replied with an error
+  std::string_view name;           // points into the command table, which is never freed
+  Histogram durations;             // durations of the command's calls
+  std::uint64_t failed_calls = 0;  // number of calls that replied with an error
 
   void add(const CommandMetrics& other) {
-    took.add(other.took);
-    failed += other.failed;
+    durations.add(other.durations);
+    failed_calls += other.failed_calls;
   }
 };
 
@@ -85,7 +85,7 @@ struct ServerMetrics {
 // The maximum number of Prometheus time series on the /metrics page.
 inline constexpr std::size_t kMaxSeries = 5000;
 
-[[nodiscard]] std::string metrics_page(const ServerMetrics& metrics);
+[[nodiscard]] std::string render_metrics_page(const ServerMetrics& metrics);
 
 // =================================================================================================
 // Bodies
@@ -101,7 +101,7 @@ inline void append_escaped(std::string& out, std::string_view text) {
   }
 }
 
-inline std::string number_text(double value) {
+inline std::string format_sample_value(double value) {
   std::array<char, 32> text{};
   (void)std::snprintf(text.data(), text.size(), "%.9g", value);
   return text.data();
@@ -128,46 +128,46 @@ class PrometheusWriter {
   explicit PrometheusWriter(std::string& out) : out_(out) {}
 
   // Begins a metric, to which the following samples belong. `type` is counter, gauge or histogram.
-  // `name` must stay valid until begin() is called again.
-  void begin(std::string_view name, std::string_view type, std::string_view help) {
-    name_ = name;
+  // `name` must stay valid until begin_metric() is called again.
+  void begin_metric(std::string_view name, std::string_view type, std::string_view help) {
+    metric_name_ = name;
     out_.append("# HELP ").append(name).append(" ").append(help).append("\n");
     out_.append("# TYPE ").append(name).append(" ").append(type).append("\n");
   }
-  void sample(Labels labels, std::uint64_t value) {
+  void write_sample(Labels labels, std::uint64_t value) {
     write_sample_line("", labels, "", std::to_string(value));
   }
-  void sample(Labels labels, double value) {
-    write_sample_line("", labels, "", number_text(value));
+  void write_sample(Labels labels, double value) {
+    write_sample_line("", labels, "", format_sample_value(value));
   }
 
   // Writes a histogram in seconds: one series for each bucket, plus the sum and the count.
-  void histogram(Labels labels, const Histogram& durations) {
+  void write_histogram(Labels labels, const Histogram& durations) {
     for (const std::size_t exponent : kBucketExponents) {
       const double bound = static_cast<double>(std::uint64_t{1} << exponent) / 1e6;
-      write_sample_line("_bucket", labels, number_text(bound),
-                        std::to_string(durations.count_below(exponent)));
+      write_sample_line("_bucket", labels, format_sample_value(bound),
+                        std::to_string(durations.count_below_pow2(exponent)));
     }
     const std::string count = std::to_string(durations.count());
     write_sample_line("_bucket", labels, "+Inf", count);
     write_sample_line("_sum", labels, "",
-                      number_text(static_cast<double>(durations.sum_us()) / 1e6));
+                      format_sample_value(static_cast<double>(durations.sum_us()) / 1e6));
     write_sample_line("_count", labels, "", count);
   }
 
   // Writes a metric that has one sample and no labels.
   template <class Value>
-  void write_unlabeled(std::string_view name, std::string_view type, std::string_view help,
-                       Value value) {
-    begin(name, type, help);
-    sample({}, value);
+  void write_unlabeled_metric(std::string_view name, std::string_view type, std::string_view help,
+                              Value value) {
+    begin_metric(name, type, help);
+    write_sample({}, value);
   }
 
  private:
   // Writes one Prometheus sample. `bound` is the "le" label of a histogram bucket, or empty.
   void write_sample_line(std::string_view suffix, Labels labels, std::string_view bound,
                          std::string_view value) {
-    out_.append(name_).append(suffix);
+    out_.append(metric_name_).append(suffix);
     char separator = '{';
     const auto add = [&](std::string_view name, std::string_view text) {
       out_ += separator;
@@ -183,7 +183,7 @@ class PrometheusWriter {
   }
 
   std::string& out_;
-  std::string_view name_;
+  std::string_view metric_name_;
 };
 
 inline double process_cpu_secs() {
@@ -242,7 +242,7 @@ class MetricsPage {
       : metrics_(metrics),
         node_(metrics.node),
         node_id_label_(std::to_string(node_.id.value)),
-        page_(out) {
+        writer_(out) {
     for (const GroupMetrics& group : node_.groups) {
       groups_.push_back({std::to_string(group.id.value), group});
     }
@@ -253,92 +253,99 @@ class MetricsPage {
   // Writes all metrics in Prometheus' text format.
   void write() {
     write_group_metrics();
-    write_requests();
-    write_cluster();
+    write_request_metrics();
+    write_cluster_metrics();
     write_proposal_metrics();
     write_storage_metrics();
-    write_clients();
-    if (metrics_.sql) write_sql(*metrics_.sql);
+    write_client_metrics();
+    if (metrics_.sql) write_sql_metrics(*metrics_.sql);
     write_process_metrics();
   }
 
  private:
   void write_group_metrics() {
-    write_per_group("raft_term", "gauge", "The current term", &GroupMetrics::term);
-    write_per_group("raft_is_leader", "gauge", "1 if this node leads the group",
-                    &GroupMetrics::leads);
-    write_per_group("raft_commit_index", "gauge", "The last committed log entry",
-                    &GroupMetrics::commit_index);
-    write_per_group("raft_applied_index", "gauge", "The last log entry that this node has applied",
-                    &GroupMetrics::applied_index);
-    write_per_group("raft_log_size_bytes", "gauge", "The size of the log on disk",
-                    &GroupMetrics::log_size_bytes);
-    page_.begin("storage_num_keys", "gauge",
-                "Keys, including expired ones that were not removed yet");
+    write_metric_per_group("raft_term", "gauge", "The current term", &GroupMetrics::term);
+    write_metric_per_group("raft_is_leader", "gauge", "1 if this node leads the group",
+                           &GroupMetrics::is_leader);
+    write_metric_per_group("raft_commit_index", "gauge", "The last committed log entry",
+                           &GroupMetrics::commit_index);
+    write_metric_per_group("raft_applied_index", "gauge",
+                           "The last log entry that this node has applied",
+                           &GroupMetrics::applied_index);
+    write_metric_per_group("raft_log_size_bytes", "gauge", "The size of the log on disk",
+                           &GroupMetrics::log_size_bytes);
+    writer_.begin_metric("storage_num_keys", "gauge",
+                         "Keys, including expired ones that were not removed yet");
     for (const auto& [label, group] : groups_) {
-      if (label != "0") page_.sample({{"node_id", node_id_label_}, {"shard", label}}, group.keys);
+      if (label != "0")
+        writer_.write_sample({{"node_id", node_id_label_}, {"shard", label}}, group.keys);
     }
   }
 
   // Writes the metrics about client requests.
-  void write_requests() {
+  void write_request_metrics() {
     std::vector<LabeledMetrics<CommandMetrics>> commands;
     commands.reserve(metrics_.commands.size());
     for (const CommandMetrics& command : metrics_.commands) {
       commands.push_back({std::string(command.name), command});
     }
-    commands = keep_busiest(std::move(commands), kMaxLabeledCommands,
-                            [](const CommandMetrics& command) { return command.took.count(); });
-    page_.begin("requests_total", "counter",
-                "Answered requests; those refused before a command ran count as command=unknown");
+    commands =
+        keep_busiest(std::move(commands), kMaxLabeledCommands,
+                     [](const CommandMetrics& command) { return command.durations.count(); });
+    writer_.begin_metric(
+        "requests_total", "counter",
+        "Answered requests; those refused before a command ran count as command=unknown");
     for (const auto& [label, command] : commands) {
-      page_.sample({{"node_id", node_id_label_}, {"command", label}, {"status", "ok"}},
-                   command.took.count() - command.failed);
-      page_.sample({{"node_id", node_id_label_}, {"command", label}, {"status", "error"}},
-                   command.failed);
+      writer_.write_sample({{"node_id", node_id_label_}, {"command", label}, {"status", "ok"}},
+                           command.durations.count() - command.failed_calls);
+      writer_.write_sample({{"node_id", node_id_label_}, {"command", label}, {"status", "error"}},
+                           command.failed_calls);
     }
-    page_.sample({{"node_id", node_id_label_}, {"command", "unknown"}, {"status", "error"}},
-                 metrics_.refused_requests);
-    page_.begin("request_duration_seconds", "histogram",
-                "From the arrival of a request to its reply; writes wait for a majority");
+    writer_.write_sample({{"node_id", node_id_label_}, {"command", "unknown"}, {"status", "error"}},
+                         metrics_.refused_requests);
+    writer_.begin_metric("request_duration_seconds", "histogram",
+                         "From the arrival of a request to its reply; writes wait for a majority");
     for (const auto& [label, command] : commands) {
-      page_.histogram({{"node_id", node_id_label_}, {"command", label}}, command.took);
+      writer_.write_histogram({{"node_id", node_id_label_}, {"command", label}}, command.durations);
     }
-    gauge("requests_in_flight", "Requests that wait for the disk or for other nodes",
-          metrics_.requests_in_flight);
-    counter("seshat_keyspace_hits_total", "Keys that reads have found", metrics_.keyspace_hits);
-    counter("seshat_keyspace_misses_total", "Keys that reads have not found",
-            metrics_.keyspace_misses);
-    gauge("seshat_subscribed_names", "Channels and patterns with subscribers on this node",
-          metrics_.subscribed_channels_and_patterns);
-    counter("seshat_messages_delivered_total", "Published messages, for each client that got one",
-            metrics_.messages_delivered);
-    counter("seshat_keys_expired_total", "Expired keys that this node has removed as the leader",
-            node_.keys_expired);
+    write_gauge("requests_in_flight", "Requests that wait for the disk or for other nodes",
+                metrics_.requests_in_flight);
+    write_counter("seshat_keyspace_hits_total", "Keys that reads have found",
+                  metrics_.keyspace_hits);
+    write_counter("seshat_keyspace_misses_total", "Keys that reads have not found",
+                  metrics_.keyspace_misses);
+    write_gauge("seshat_subscribed_names", "Channels and patterns with subscribers on this node",
+                metrics_.subscribed_channels_and_patterns);
+    write_counter("seshat_messages_delivered_total",
+                  "Published messages, for each client that got one", metrics_.messages_delivered);
+    write_counter("seshat_keys_expired_total",
+                  "Expired keys that this node has removed as the leader", node_.keys_expired);
   }
 
-  void write_cluster() {
-    gauge("cluster_nodes_healthy", "Members that this node reaches, and this node",
-          node_.reachable_members);
-    gauge("seshat_cluster_nodes", "Members of the cluster", node_.members);
-    gauge("cluster_shards_healthy", "Shards that have a leader", node_.shards_with_leader);
-    gauge("seshat_cluster_shards", "Shards that have keys", node_.shards);
-    gauge("seshat_move_active", "1 while a reshard or a move of keys is under way",
-          node_.moves.is_active ? 1 : 0);
-    gauge("seshat_move_waiting", "1 while it waits; seshat shards says why",
-          node_.moves.problem.empty() ? 0 : 1);
-    gauge("seshat_move_done_percent", "How many of its slots and databases have moved",
-          node_.moves.percent);
-    gauge("seshat_move_sent_bytes", "What its current step has copied", node_.moves.sent_bytes);
-    gauge("seshat_prepared_transactions",
-          "Transactions over several shards that lock keys on this node",
-          node_.prepared_transactions);
-    gauge("seshat_has_leader", "1 if this node knows a leader for each of its groups",
-          sum_of_groups(&GroupMetrics::has_leader) == node_.groups.size() ? 1 : 0);
-    counter("seshat_leader_changes_seen_total", "New leaders, of all groups together",
-            sum_of_groups(&GroupMetrics::leader_changes));
-    counter("seshat_state_differences_total",
-            "How often other nodes had written other data than this node", node_.state_differences);
+  void write_cluster_metrics() {
+    write_gauge("cluster_nodes_healthy", "Members that this node reaches, and this node",
+                node_.reachable_members);
+    write_gauge("seshat_cluster_nodes", "Members of the cluster", node_.members);
+    write_gauge("cluster_shards_healthy", "Shards that have a leader", node_.shards_with_leader);
+    write_gauge("seshat_cluster_shards", "Shards that have keys", node_.shards);
+    write_gauge("seshat_move_active", "1 while a reshard or a move of keys is under way",
+                node_.moves.is_active ? 1 : 0);
+    write_gauge("seshat_move_waiting", "1 while it waits; seshat shards says why",
+                node_.moves.problem.empty() ? 0 : 1);
+    write_gauge("seshat_move_done_percent", "How many of its slots and databases have moved",
+                node_.moves.percent);
+    write_gauge("seshat_move_sent_bytes", "What its current step has copied",
+                node_.moves.sent_bytes);
+    write_gauge("seshat_prepared_transactions",
+                "Transactions over several shards that lock keys on this node",
+                node_.prepared_transactions);
+    write_gauge("seshat_has_leader", "1 if this node knows a leader for each of its groups",
+                sum_over_groups(&GroupMetrics::has_leader) == node_.groups.size() ? 1 : 0);
+    write_counter("seshat_leader_changes_seen_total", "New leaders, of all groups together",
+                  sum_over_groups(&GroupMetrics::leader_changes));
+    write_counter("seshat_state_differences_total",
+                  "How often other nodes had written other data than this node",
+                  node_.state_differences);
     std::vector<LabeledMetrics<Histogram>> peers;
     peers.reserve(node_.round_trips.size());
     for (const auto& [peer, times] : node_.round_trips) {
@@ -346,28 +353,28 @@ class MetricsPage {
     }
     peers = keep_busiest(std::move(peers), kMaxLabeledPeers,
                          [](const Histogram& h) { return h.count(); });
-    page_.begin("seshat_peer_round_trip_time_seconds", "histogram",
-                "From a heartbeat of this leader to the reply of a peer");
-    for (const auto& [label, times] : peers) page_.histogram({{"to", label}}, times);
+    writer_.begin_metric("seshat_peer_round_trip_time_seconds", "histogram",
+                         "From a heartbeat of this leader to the reply of a peer");
+    for (const auto& [label, times] : peers) writer_.write_histogram({{"to", label}}, times);
   }
 
   void write_proposal_metrics() {
-    counter("seshat_proposals_committed_total", "Committed log entries of all groups",
-            sum_of_groups(&GroupMetrics::commit_index));
-    counter("seshat_proposals_applied_total", "Applied log entries of all groups",
-            sum_of_groups(&GroupMetrics::applied_index));
-    gauge("seshat_proposals_pending", "Writes that wait to be committed and applied",
-          sum_of_groups(&GroupMetrics::pending_proposals));
-    counter("seshat_proposals_failed_total",
-            "Writes that were refused, have timed out, or have an unknown outcome",
-            sum_of_groups(&GroupMetrics::failed_proposals));
+    write_counter("seshat_proposals_committed_total", "Committed log entries of all groups",
+                  sum_over_groups(&GroupMetrics::commit_index));
+    write_counter("seshat_proposals_applied_total", "Applied log entries of all groups",
+                  sum_over_groups(&GroupMetrics::applied_index));
+    write_gauge("seshat_proposals_pending", "Writes that wait to be committed and applied",
+                sum_over_groups(&GroupMetrics::pending_proposals));
+    write_counter("seshat_proposals_failed_total",
+                  "Writes that were refused, have timed out, or have an unknown outcome",
+                  sum_over_groups(&GroupMetrics::failed_proposals));
     std::uint64_t lease_left_ms = 0;
     for (const GroupMetrics& group : node_.groups) {
-      if (group.leads == 0) continue;
+      if (group.is_leader == 0) continue;
       lease_left_ms =
           lease_left_ms == 0 ? group.lease_left_ms : std::min(lease_left_ms, group.lease_left_ms);
     }
-    page_.write_unlabeled(
+    writer_.write_unlabeled_metric(
         "seshat_lease_remaining_seconds", "gauge",
         "How long this leader may answer reads alone; the shortest of its groups; 0: it may "
         "not, or leads none",
@@ -376,147 +383,156 @@ class MetricsPage {
 
   void write_storage_metrics() {
     const StoreStats& store = node_.store;
-    page_.begin("storage_db_size_bytes", "gauge", "The size of all data, logs and snapshots");
-    page_.sample({{"node_id", node_id_label_}}, store.size_bytes);
+    writer_.begin_metric("storage_db_size_bytes", "gauge",
+                         "The size of all data, logs and snapshots");
+    writer_.write_sample({{"node_id", node_id_label_}}, store.size_bytes);
     const auto histogram = [&](std::string_view name, std::string_view help,
                                const Histogram& times) {
-      page_.begin(name, "histogram", help);
-      page_.histogram({}, times);
+      writer_.begin_metric(name, "histogram", help);
+      writer_.write_histogram({}, times);
     };
     histogram("storage_snapshot_duration_seconds", "Building a snapshot",
               store.snapshot_build_times);
     histogram("seshat_wal_fsync_duration_seconds", "An fsync of the log", store.sync_times);
     histogram("seshat_apply_duration_seconds", "Applying a batch of committed entries",
               store.apply_times);
-    gauge("seshat_live_bytes", "The estimated disk space of current data", store.live_bytes);
-    gauge("seshat_dead_bytes", "The estimated disk space of deleted and overwritten data",
-          store.dead_bytes);
-    gauge("seshat_disk_free_bytes", "Free disk space", store.free_disk_bytes);
-    gauge("seshat_disk_low", "1 if less than limits.min_free_disk_mb is free",
-          node_.disk_low ? 1 : 0);
-    gauge("seshat_last_backup_timestamp_seconds",
-          "The moment of the last complete backup, since 1970; 0: none", node_.last_backup_secs);
-    counter("seshat_rocksdb_compactions_total", "Compactions that have ended", store.compactions);
-    page_.write_unlabeled("seshat_rocksdb_stall_seconds_total", "counter",
-                          "How long writes to RocksDB had to wait for compactions",
-                          static_cast<double>(store.write_stall_us + store.apply_delay_us) / 1e6);
-    counter("seshat_rocksdb_block_cache_hits_total", "Blocks that were found in memory",
-            store.block_cache_hits);
-    counter("seshat_rocksdb_block_cache_misses_total", "Blocks that were read from disk",
-            store.block_cache_misses);
+    write_gauge("seshat_live_bytes", "The estimated disk space of current data", store.live_bytes);
+    write_gauge("seshat_dead_bytes", "The estimated disk space of deleted and overwritten data",
+                store.dead_bytes);
+    write_gauge("seshat_disk_free_bytes", "Free disk space", store.free_disk_bytes);
+    write_gauge("seshat_disk_low", "1 if less than limits.min_free_disk_mb is free",
+                node_.disk_low ? 1 : 0);
+    write_gauge("seshat_last_backup_timestamp_seconds",
+                "The moment of the last complete backup, since 1970; 0: none",
+                node_.last_backup_unix_secs);
+    write_counter("seshat_rocksdb_compactions_total", "Compactions that have ended",
+                  store.compactions);
+    writer_.write_unlabeled_metric(
+        "seshat_rocksdb_stall_seconds_total", "counter",
+        "How long writes to RocksDB had to wait for compactions",
+        static_cast<double>(store.write_stall_us + store.apply_delay_us) / 1e6);
+    write_counter("seshat_rocksdb_block_cache_hits_total", "Blocks that were found in memory",
+                  store.block_cache_hits);
+    write_counter("seshat_rocksdb_block_cache_misses_total", "Blocks that were read from disk",
+                  store.block_cache_misses);
   }
 
   // Writes the metrics about client connections and their traffic.
-  void write_clients() {
-    gauge("seshat_clients", "Connected clients", metrics_.clients);
-    gauge("seshat_blocked_clients", "Clients that wait for elements, as after BLPOP",
-          metrics_.blocked_clients);
-    counter("seshat_connections_received_total", "Clients that have connected",
-            metrics_.connections_received);
-    counter("seshat_connections_rejected_total", "Clients that were refused",
-            metrics_.connections_rejected);
-    page_.begin("seshat_limit_refusals_total", "counter", "Requests that a limit has refused");
+  void write_client_metrics() {
+    write_gauge("seshat_clients", "Connected clients", metrics_.clients);
+    write_gauge("seshat_blocked_clients", "Clients that wait for elements, as after BLPOP",
+                metrics_.blocked_clients);
+    write_counter("seshat_connections_received_total", "Clients that have connected",
+                  metrics_.connections_received);
+    write_counter("seshat_connections_rejected_total", "Clients that were refused",
+                  metrics_.connections_rejected);
+    writer_.begin_metric("seshat_limit_refusals_total", "counter",
+                         "Requests that a limit has refused");
     for (const auto& [setting, count] : metrics_.limit_refusals)
-      page_.sample({{"setting", setting}}, count);
-    counter("seshat_received_bytes_total", "Received from clients", metrics_.bytes_read);
-    counter("seshat_sent_bytes_total", "Sent to clients", metrics_.bytes_written);
+      writer_.write_sample({{"setting", setting}}, count);
+    write_counter("seshat_received_bytes_total", "Received from clients", metrics_.bytes_read);
+    write_counter("seshat_sent_bytes_total", "Sent to clients", metrics_.bytes_written);
   }
 
-  void write_sql(const sql::Metrics& sql) {
-    gauge("seshat_sql_serving", "1 if SQL clients of this node reach a primary",
-          sql.not_serving.empty() ? 1 : 0);
-    gauge("seshat_sql_is_primary", "1 if this node's PostgreSQL is the primary",
-          sql.is_primary ? 1 : 0);
-    gauge("seshat_sql_primary_node", "The id of the node with the primary; 0: none", sql.primary);
-    gauge("seshat_sql_commits_wait", "1 if commits wait here until a majority has a copy",
-          sql.are_commits_blocked ? 1 : 0);
-    gauge("seshat_sql_archive_fails", "1 if this node can't archive WAL",
-          sql.is_archiving_failing ? 1 : 0);
-    gauge("seshat_sql_archive_lag_seconds",
-          "How long committed WAL has waited for this node's archive", sql.archive_lag_secs);
-    counter("seshat_sql_archive_gaps_total", "Gaps that this node has left in its archive",
-            sql.archive_gaps);
-    gauge("seshat_sql_has_copy", "1 if this node has a copy of the database", sql.has_copy ? 1 : 0);
-    gauge("seshat_sql_copies", "Nodes that report a copy of the database", sql.copies);
-    counter("seshat_sql_wal_bytes_total", "The end of the committed WAL", sql.wal_end_bytes);
-    gauge("seshat_sql_kept_wal_bytes", "WAL that some node still needs", sql.kept_wal_bytes);
-    gauge("seshat_sql_replay_lag_bytes", "Committed WAL that this replica has not replayed",
-          sql.replay_lag_bytes);
-    gauge("seshat_sql_connections", "Connected SQL clients", sql.connections);
-    counter("seshat_sql_failures_total", "Failures of PostgreSQL, and of attempts to get a copy",
-            sql.failures);
-    gauge("seshat_sql_outbox_waiting", "Transactions whose commands of at_commit have not run",
-          sql.outbox_waiting);
-    counter("seshat_sql_outbox_executed_total", "Commands of at_commit that were executed",
-            sql.outbox_executed);
-    counter("seshat_sql_outbox_failed_total", "Commands of at_commit that ended with an error",
-            sql.outbox_failed);
+  void write_sql_metrics(const sql::Metrics& sql) {
+    write_gauge("seshat_sql_serving", "1 if SQL clients of this node reach a primary",
+                sql.not_serving_reason.empty() ? 1 : 0);
+    write_gauge("seshat_sql_is_primary", "1 if this node's PostgreSQL is the primary",
+                sql.is_primary ? 1 : 0);
+    write_gauge("seshat_sql_primary_node", "The id of the node with the primary; 0: none",
+                sql.primary_node_id);
+    write_gauge("seshat_sql_commits_wait", "1 if commits wait here until a majority has a copy",
+                sql.are_commits_blocked ? 1 : 0);
+    write_gauge("seshat_sql_archive_fails", "1 if this node can't archive WAL",
+                sql.is_archiving_failing ? 1 : 0);
+    write_gauge("seshat_sql_archive_lag_seconds",
+                "How long committed WAL has waited for this node's archive", sql.archive_lag_secs);
+    write_counter("seshat_sql_archive_gaps_total", "Gaps that this node has left in its archive",
+                  sql.archive_gaps);
+    write_gauge("seshat_sql_has_copy", "1 if this node has a copy of the database",
+                sql.has_copy ? 1 : 0);
+    write_gauge("seshat_sql_copies", "Nodes that report a copy of the database",
+                sql.nodes_with_copy);
+    write_counter("seshat_sql_wal_bytes_total", "The end of the committed WAL", sql.wal_end_bytes);
+    write_gauge("seshat_sql_kept_wal_bytes", "WAL that some node still needs", sql.kept_wal_bytes);
+    write_gauge("seshat_sql_replay_lag_bytes", "Committed WAL that this replica has not replayed",
+                sql.replay_lag_bytes);
+    write_gauge("seshat_sql_connections", "Connected SQL clients", sql.connections);
+    write_counter("seshat_sql_failures_total",
+                  "Failures of PostgreSQL, and of attempts to get a copy", sql.failures);
+    write_gauge("seshat_sql_outbox_waiting",
+                "Transactions whose commands of at_commit have not run", sql.outbox_waiting);
+    write_counter("seshat_sql_outbox_executed_total", "Commands of at_commit that were executed",
+                  sql.outbox_executed);
+    write_counter("seshat_sql_outbox_failed_total",
+                  "Commands of at_commit that ended with an error", sql.outbox_failed);
   }
 
   void write_process_metrics() {
     const StoreStats& store = node_.store;
-    gauge("seshat_memory_limit_bytes", "storage.memory_mb", metrics_.memory_limit_bytes);
-    page_.begin("seshat_memory_bytes", "gauge", "Memory by use; the rest is the program itself");
-    page_.sample({{"use", "row_cache"}}, store.row_cache_bytes);
-    page_.sample({{"use", "block_cache"}}, store.block_cache_bytes);
-    page_.sample({{"use", "write_buffers"}}, store.write_buffers_bytes);
-    page_.sample({{"use", "write_behind"}}, store.write_behind_bytes);
-    page_.sample({{"use", "raft_log"}}, sum_of_groups(&GroupMetrics::log_memory_bytes));
-    page_.sample({{"use", "clients"}}, metrics_.client_memory_bytes);
+    write_gauge("seshat_memory_limit_bytes", "storage.memory_mb", metrics_.memory_limit_bytes);
+    writer_.begin_metric("seshat_memory_bytes", "gauge",
+                         "Memory by use; the rest is the program itself");
+    writer_.write_sample({{"use", "row_cache"}}, store.row_cache_bytes);
+    writer_.write_sample({{"use", "block_cache"}}, store.block_cache_bytes);
+    writer_.write_sample({{"use", "write_buffers"}}, store.write_buffers_bytes);
+    writer_.write_sample({{"use", "write_behind"}}, store.write_behind_bytes);
+    writer_.write_sample({{"use", "raft_log"}}, sum_over_groups(&GroupMetrics::log_memory_bytes));
+    writer_.write_sample({{"use", "clients"}}, metrics_.client_memory_bytes);
     const ProcessMemory memory = process_memory();
-    gauge("seshat_memory_used_bytes", "Memory of this process, without cached files",
-          memory.used_bytes);
-    gauge("process_resident_memory_bytes", "Memory of this process, with cached files",
-          memory.resident_bytes);
-    page_.write_unlabeled("process_cpu_seconds_total", "counter", "CPU time of this process",
-                          process_cpu_secs());
-    gauge("process_start_time_seconds", "When this process started, since 1970",
-          metrics_.started_at_secs);
-    page_.begin("seshat_certificate_expiry_timestamp_seconds", "gauge",
-                "When a certificate of this node expires, since 1970");
+    write_gauge("seshat_memory_used_bytes", "Memory of this process, without cached files",
+                memory.used_bytes);
+    write_gauge("process_resident_memory_bytes", "Memory of this process, with cached files",
+                memory.resident_bytes);
+    writer_.write_unlabeled_metric("process_cpu_seconds_total", "counter",
+                                   "CPU time of this process", process_cpu_secs());
+    write_gauge("process_start_time_seconds", "When this process started, since 1970",
+                metrics_.started_at_secs);
+    writer_.begin_metric("seshat_certificate_expiry_timestamp_seconds", "gauge",
+                         "When a certificate of this node expires, since 1970");
     const auto certificate = [&](std::string_view use, std::int64_t expires_at_secs) {
       if (expires_at_secs == 0) return;
-      page_.sample({{"use", use}}, static_cast<std::uint64_t>(expires_at_secs));
+      writer_.write_sample({{"use", use}}, static_cast<std::uint64_t>(expires_at_secs));
     };
     certificate("clients", metrics_.client_certificate_expires_at_secs);
     certificate("peers", metrics_.peer_certificate_expires_at_secs);
-    page_.begin("seshat_build_info", "gauge", "Always 1; the label is the version");
-    page_.sample({{"version", kVersion}}, std::uint64_t{1});
+    writer_.begin_metric("seshat_build_info", "gauge", "Always 1; the label is the version");
+    writer_.write_sample({{"version", kVersion}}, std::uint64_t{1});
   }
 
   // Writes a metric that has one sample for each Raft group.
-  void write_per_group(std::string_view name, std::string_view type, std::string_view help,
-                       std::uint64_t GroupMetrics::* value) {
-    page_.begin(name, type, help);
+  void write_metric_per_group(std::string_view name, std::string_view type, std::string_view help,
+                              std::uint64_t GroupMetrics::* value) {
+    writer_.begin_metric(name, type, help);
     for (const auto& [label, group] : groups_) {
-      page_.sample({{"node_id", node_id_label_}, {"raft_group", label}}, group.*value);
+      writer_.write_sample({{"node_id", node_id_label_}, {"raft_group", label}}, group.*value);
     }
   }
 
-  [[nodiscard]] std::uint64_t sum_of_groups(std::uint64_t GroupMetrics::* value) const {
+  [[nodiscard]] std::uint64_t sum_over_groups(std::uint64_t GroupMetrics::* value) const {
     std::uint64_t sum = 0;
     for (const GroupMetrics& group : node_.groups) sum += group.*value;
     return sum;
   }
 
   // Writes a Prometheus counter without labels.
-  void counter(std::string_view name, std::string_view help, std::uint64_t value) {
-    page_.write_unlabeled(name, "counter", help, value);
+  void write_counter(std::string_view name, std::string_view help, std::uint64_t value) {
+    writer_.write_unlabeled_metric(name, "counter", help, value);
   }
-  void gauge(std::string_view name, std::string_view help, std::uint64_t value) {
-    page_.write_unlabeled(name, "gauge", help, value);
+  void write_gauge(std::string_view name, std::string_view help, std::uint64_t value) {
+    writer_.write_unlabeled_metric(name, "gauge", help, value);
   }
 
   const ServerMetrics& metrics_;
   const NodeMetrics& node_;
   const std::string node_id_label_;
   std::vector<LabeledMetrics<GroupMetrics>> groups_;
-  PrometheusWriter page_;
+  PrometheusWriter writer_;
 };
 
 }  // namespace admin_detail
 
-inline std::string metrics_page(const ServerMetrics& metrics) {
+inline std::string render_metrics_page(const ServerMetrics& metrics) {
   std::string out;
   admin_detail::MetricsPage(metrics, out).write();
   return out;

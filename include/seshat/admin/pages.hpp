@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/admin/pages.hpp - the pages of the HTTP endpoint, and who may see them.
 //
-//   HttpRequest ──> refuse() ──> find_page() ──> Page::show(AdminView) ──> HttpAnswer
+//   HttpRequest ──> check_request() ──> find_page() ──> Page::render(PageContext) ──> PageResponse
 //
 //   /live      Does this process work? 503 if its event loop hangs: restart it.
 //   /health    Does this node reach a majority?
@@ -44,10 +44,10 @@
 
 namespace seshat {
 
-struct HttpAnswer {
+struct PageResponse {
   unsigned status = 200;
   std::string body;
-  std::string content_policy = {};  // the header Content-Security-Policy; empty: none
+  std::string content_security_policy = {};  // the header Content-Security-Policy; empty: none
 };
 
 struct HttpRequest {
@@ -57,29 +57,29 @@ struct HttpRequest {
   std::string_view host = {};
   std::string_view origin = {};
   std::string_view authorization = {};
-  bool has_certificate = false;  // the client presented a certificate signed by the CA
-  bool has_token = false;        // the URL has a valid access token
+  bool has_valid_certificate = false;  // the client presented a certificate signed by the CA
+  bool has_valid_token = false;        // the URL has a valid access token
   // The Sec-Fetch-Site header: whether another site caused the request. Old browsers omit it.
   std::string_view fetch_site = {};
 };
 
 // The access rules of the HTTP endpoint. They can change while the node runs.
-struct HttpAccess {
+struct HttpAccessRules {
   std::vector<std::string> host_names;  // names allowed in the Host header, besides IP addresses
   std::string password;                 // empty: no password is required
   bool needs_certificate = false;
-  std::vector<std::string> members = {};  // the HTTP addresses of all nodes, if known
+  std::vector<std::string> member_addresses = {};  // the HTTP addresses of all nodes, if known
 };
 
 // The data from which pages are rendered.
-struct AdminView {
+struct PageContext {
   const ServerMetrics* metrics = nullptr;  // null: the event loop has not answered in time
   bool has_started = true;                 // whether the event loop has started
   std::uint64_t loop_inactive_ms = 0;      // time since the event loop last ran
-  // The next three fields are filled in only if the requested page needs them (Page::needs).
+  // The next three fields are filled in only if the requested page needs them (Page::required_input).
   std::string token = {};
   std::string_view cluster_page = {};
-  std::string content_policy = {};
+  std::string content_security_policy = {};
 };
 
 // One path of the HTTP endpoint: who may request it, and how its response is rendered.
@@ -92,15 +92,15 @@ struct Page {
   };
   // The input that a page needs for rendering. Only pages that need metrics wait for the event
   // loop.
-  enum class Needs : std::uint8_t { kNothing, kMetrics, kToken, kClusterPage };
+  enum class RequiredInput : std::uint8_t { kNothing, kMetrics, kToken, kClusterPage };
 
   std::string_view path;
   Audience audience;
-  Needs needs;  // the part of AdminView that must be filled in for this page
+  RequiredInput required_input;  // the part of PageContext that must be filled in for this page
   std::string_view content_type;
-  HttpAnswer (*show)(const AdminView& view);  // renders the page; null for an event stream
+  PageResponse (*render)(const PageContext& view);  // renders the page; null for an event stream
 
-  [[nodiscard]] bool is_stream() const { return show == nullptr; }
+  [[nodiscard]] bool is_event_stream() const { return render == nullptr; }
 };
 
 // /live fails if the event loop has not run for this long. Normally it runs at least once a second.
@@ -117,70 +117,74 @@ inline constexpr std::uint64_t kTokenLifetimeSecs = 60;
 namespace pages {
 
 // The Content-Type values of the pages.
-inline constexpr std::string_view kText = "text/plain; charset=utf-8";
-inline constexpr std::string_view kPrometheus = "text/plain; version=0.0.4; charset=utf-8";
-inline constexpr std::string_view kHtml = "text/html; charset=utf-8";
-inline constexpr std::string_view kJson = "application/json";
-inline constexpr std::string_view kEventStreamType = "text/event-stream";
+inline constexpr std::string_view kTextContentType = "text/plain; charset=utf-8";
+inline constexpr std::string_view kPrometheusContentType =
+    "text/plain; version=0.0.4; charset=utf-8";
+inline constexpr std::string_view kHtmlContentType = "text/html; charset=utf-8";
+inline constexpr std::string_view kJsonContentType = "application/json";
+inline constexpr std::string_view kEventStreamContentType = "text/event-stream";
 
-inline HttpAnswer unavailable(const std::string& why) { return {503, why + "\n"}; }
+inline PageResponse unavailable_response(const std::string& why) { return {503, why + "\n"}; }
 
-inline HttpAnswer no_metrics_answer(const AdminView& view) {
-  return unavailable(view.has_started ? "the event loop of this node does not answer"
-                                      : "this node is starting");
+inline PageResponse no_metrics_response(const PageContext& view) {
+  return unavailable_response(view.has_started ? "the event loop of this node does not answer"
+                                               : "this node is starting");
 }
 
 // Answers /live: 503 if the event loop hangs. A starting node counts as alive, because loading its
 // data may take long and a restart would not help.
-inline HttpAnswer live(const AdminView& view) {
+inline PageResponse render_liveness(const PageContext& view) {
   if (!view.has_started || view.loop_inactive_ms < kHangTimeoutMs) return {200, "alive\n"};
-  return unavailable("the event loop of this node has not run for " +
-                     std::to_string(view.loop_inactive_ms / 1000) + " s");
+  return unavailable_response("the event loop of this node has not run for " +
+                              std::to_string(view.loop_inactive_ms / 1000) + " s");
 }
 
 // Answers /health: succeeds if this node can reach a majority.
-inline HttpAnswer health(const AdminView& view) {
-  if (view.metrics == nullptr) return no_metrics_answer(view);
+inline PageResponse render_health(const PageContext& view) {
+  if (view.metrics == nullptr) return no_metrics_response(view);
   const std::string& reason = view.metrics->node.no_majority_reason;
-  return reason.empty() ? HttpAnswer{200, "a majority is reachable\n"} : unavailable(reason);
+  return reason.empty() ? PageResponse{200, "a majority is reachable\n"}
+                        : unavailable_response(reason);
 }
 
 // Answers /ready: reports whether this node can serve clients now.
-inline HttpAnswer ready(const AdminView& view) {
-  if (view.metrics == nullptr) return no_metrics_answer(view);
+inline PageResponse render_readiness(const PageContext& view) {
+  if (view.metrics == nullptr) return no_metrics_response(view);
   const NodeMetrics& node = view.metrics->node;
-  if (view.metrics->is_stopping) return unavailable("this node is stopping");
-  if (!node.not_serving.empty()) return unavailable(node.not_serving);
+  if (view.metrics->is_stopping) return unavailable_response("this node is stopping");
+  if (!node.not_serving_reason.empty()) return unavailable_response(node.not_serving_reason);
   const auto& sql = view.metrics->sql;
-  if (sql && !sql->not_current_reason.empty()) return unavailable(sql->not_current_reason);
+  if (sql && !sql->restart_blocked_reason.empty())
+    return unavailable_response(sql->restart_blocked_reason);
   const std::string behind = std::to_string(node.entries_behind) + " entries behind";
-  if (node.behind_ms < kMaxReadyLagMs) return {200, "ready, " + behind + "\n"};
-  return unavailable("this node is catching up: " + behind);
+  if (node.apply_lag_ms < kMaxReadyLagMs) return {200, "ready, " + behind + "\n"};
+  return unavailable_response("this node is catching up: " + behind);
 }
 
 // Answers /sql: 200 if this node can serve SQL clients. The page needs no password, so it leaves
 // the details of a failure to `seshat sql status`.
-inline HttpAnswer sql(const AdminView& view) {
-  if (view.metrics == nullptr) return no_metrics_answer(view);
-  if (view.metrics->is_stopping) return unavailable("this node is stopping");
+inline PageResponse render_sql_readiness(const PageContext& view) {
+  if (view.metrics == nullptr) return no_metrics_response(view);
+  if (view.metrics->is_stopping) return unavailable_response("this node is stopping");
   const auto& sql = view.metrics->sql;
-  if (!sql) return unavailable("sql.enabled is not set");
-  if (!sql->not_serving.empty()) return unavailable("no primary; see seshat sql status");
+  if (!sql) return unavailable_response("sql.enabled is not set");
+  if (!sql->not_serving_reason.empty())
+    return unavailable_response("no primary; see seshat sql status");
   return {200, sql->is_primary ? "ready, primary\n" : "ready\n"};
 }
 
 // Answers a request for the Prometheus metrics page.
-inline HttpAnswer metrics(const AdminView& view) {
-  if (view.metrics == nullptr) return no_metrics_answer(view);
-  return {200, metrics_page(*view.metrics)};
+inline PageResponse render_metrics(const PageContext& view) {
+  if (view.metrics == nullptr) return no_metrics_response(view);
+  return {200, render_metrics_page(*view.metrics)};
 }
 
 // Serves the HTML page that shows the cluster.
-inline HttpAnswer cluster(const AdminView& view) {
-  return {200, std::string(view.cluster_page), view.content_policy};
+inline PageResponse render_cluster_page(const PageContext& view) {
+  return {200, std::string(view.cluster_page), view.content_security_policy};
 }
 
-inline HttpAnswer token(const AdminView& view) {
+inline PageResponse render_access_token(const PageContext& view) {
   return {200, "{\"token\":\"" + view.token +
                    "\",\"seconds\":" + std::to_string(kTokenLifetimeSecs) + "}\n"};
 }
@@ -190,16 +194,22 @@ inline HttpAnswer token(const AdminView& view) {
 // All pages of the HTTP endpoint. Public pages (Audience::kEveryone) need no password, so they must
 // not show secrets.
 inline constexpr std::array kPages = {
-    Page{"/live", Page::Audience::kEveryone, Page::Needs::kNothing, pages::kText, &pages::live},
-    Page{"/health", Page::Audience::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::health},
-    Page{"/ready", Page::Audience::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::ready},
-    Page{"/sql", Page::Audience::kEveryone, Page::Needs::kMetrics, pages::kText, &pages::sql},
-    Page{"/metrics", Page::Audience::kUsers, Page::Needs::kMetrics, pages::kPrometheus,
-         &pages::metrics},
-    Page{"/", Page::Audience::kUsers, Page::Needs::kClusterPage, pages::kHtml, &pages::cluster},
-    Page{"/events", Page::Audience::kMembers, Page::Needs::kNothing, pages::kEventStreamType,
-         nullptr},
-    Page{"/token", Page::Audience::kMembers, Page::Needs::kToken, pages::kJson, &pages::token},
+    Page{"/live", Page::Audience::kEveryone, Page::RequiredInput::kNothing, pages::kTextContentType,
+         &pages::render_liveness},
+    Page{"/health", Page::Audience::kEveryone, Page::RequiredInput::kMetrics,
+         pages::kTextContentType, &pages::render_health},
+    Page{"/ready", Page::Audience::kEveryone, Page::RequiredInput::kMetrics,
+         pages::kTextContentType, &pages::render_readiness},
+    Page{"/sql", Page::Audience::kEveryone, Page::RequiredInput::kMetrics, pages::kTextContentType,
+         &pages::render_sql_readiness},
+    Page{"/metrics", Page::Audience::kUsers, Page::RequiredInput::kMetrics,
+         pages::kPrometheusContentType, &pages::render_metrics},
+    Page{"/", Page::Audience::kUsers, Page::RequiredInput::kClusterPage, pages::kHtmlContentType,
+         &pages::render_cluster_page},
+    Page{"/events", Page::Audience::kMembers, Page::RequiredInput::kNothing,
+         pages::kEventStreamContentType, nullptr},
+    Page{"/token", Page::Audience::kMembers, Page::RequiredInput::kToken, pages::kJsonContentType,
+         &pages::render_access_token},
 };
 
 // Returns the page at `path`, or null if there is none.
@@ -211,14 +221,14 @@ inline constexpr std::array kPages = {
 namespace admin_detail {
 
 // Returns a Host header without its port. An IPv6 address keeps its brackets.
-inline std::string_view host_of(std::string_view header) {
+inline std::string_view host_without_port(std::string_view header) {
   if (header.starts_with('[')) return header.substr(0, header.find(']') + 1);
   return header.substr(0, std::min(header.rfind(':'), header.size()));
 }
 
 // Returns whether the Host header `header` names an IP address or one of `names`.
 inline bool is_own_host(std::string_view header, const std::vector<std::string>& names) {
-  const std::string_view host = host_of(header);
+  const std::string_view host = host_without_port(header);
   const bool is_address = host.starts_with('[') || config::detail::is_ipv4(host);
   return is_address || std::ranges::any_of(names, [&](const std::string& name) {
            return equals_ignoring_case(host, name);
@@ -226,7 +236,7 @@ inline bool is_own_host(std::string_view header, const std::vector<std::string>&
 }
 
 // Returns whether the Origin header `origin`, without its scheme, equals `host`.
-inline bool is_own_origin(std::string_view origin, std::string_view host) {
+inline bool is_same_origin(std::string_view origin, std::string_view host) {
   const std::size_t scheme = origin.find("://");
   return scheme != std::string_view::npos && equals_ignoring_case(origin.substr(scheme + 3), host);
 }
@@ -262,14 +272,14 @@ inline bool is_cross_site_without_cors(const HttpRequest& request) {
 // empty string for other headers.
 inline std::string decode_basic_auth(std::string_view header) {
   constexpr std::string_view kScheme = "basic ";
-  constexpr std::string_view kDigits =
+  constexpr std::string_view kBase64Alphabet =
       "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
   if (!equals_ignoring_case(header.substr(0, kScheme.size()), kScheme)) return {};
   std::string text;
   std::uint32_t bits = 0;
   int count = 0;
   for (const char c : header.substr(kScheme.size())) {
-    const std::size_t digit = kDigits.find(c);
+    const std::size_t digit = kBase64Alphabet.find(c);
     if (digit == std::string_view::npos) break;  // base64 padding
     bits = bits << 6 | static_cast<std::uint32_t>(digit);
     count += 6;
@@ -286,38 +296,39 @@ inline std::string decode_basic_auth(std::string_view header) {
 // is allowed. The Host check against DNS rebinding is skipped in two cases: there is no Host header
 // (HTTP/1.0, which browsers do not use), or the request has the password (which a browser sends
 // only to the site that it was entered for).
-[[nodiscard]] inline std::optional<HttpAnswer> refuse(const HttpRequest& request, const Page* page,
-                                                      const HttpAccess& access) {
-  if (request.method != "GET") return HttpAnswer{405, "only GET is allowed\n"};
+[[nodiscard]] inline std::optional<PageResponse> check_request(const HttpRequest& request,
+                                                               const Page* page,
+                                                               const HttpAccessRules& access) {
+  if (request.method != "GET") return PageResponse{405, "only GET is allowed\n"};
   const bool knows_password =
       !access.password.empty() &&
       constant_time_equals(admin_detail::decode_basic_auth(request.authorization),
                            "default:" + access.password);
   if (!knows_password && !request.host.empty() &&
       !admin_detail::is_own_host(request.host, access.host_names)) {
-    return HttpAnswer{403,
-                      "the request names a host that is not known as this node: use its address, "
-                      "or the host of node.advertise_addr or node.advertise_client_addr\n"};
+    return PageResponse{403,
+                        "the request names a host that is not known as this node: use its address, "
+                        "or the host of node.advertise_addr or node.advertise_client_addr\n"};
   }
   const bool may_be_member = page != nullptr && page->audience == Page::Audience::kMembers;
   const bool is_allowed =
-      request.origin.empty() || admin_detail::is_own_origin(request.origin, request.host) ||
-      (may_be_member && admin_detail::is_member_origin(request.origin, access.members));
+      request.origin.empty() || admin_detail::is_same_origin(request.origin, request.host) ||
+      (may_be_member && admin_detail::is_member_origin(request.origin, access.member_addresses));
   if (!is_allowed || (may_be_member && admin_detail::is_cross_site_without_cors(request))) {
-    return HttpAnswer{403, "pages of other web sites may not use this endpoint\n"};
+    return PageResponse{403, "pages of other web sites may not use this endpoint\n"};
   }
   if (page == nullptr) {
     std::string text = "there is no such page; there are:";
     for (const Page& existing : kPages) text.append(" ").append(existing.path);
-    return HttpAnswer{404, text + "\n"};
+    return PageResponse{404, text + "\n"};
   }
   if (page->audience == Page::Audience::kEveryone) return std::nullopt;
-  if (access.needs_certificate && !request.has_certificate) {
-    return HttpAnswer{403, "needs a client certificate signed by client.tls_ca_file\n"};
+  if (access.needs_certificate && !request.has_valid_certificate) {
+    return PageResponse{403, "needs a client certificate signed by client.tls_ca_file\n"};
   }
   if (access.password.empty() || knows_password) return std::nullopt;
-  if (page->is_stream() && request.has_token) return std::nullopt;
-  return HttpAnswer{401, "needs the user default and the password of client.requirepass\n"};
+  if (page->is_event_stream() && request.has_valid_token) return std::nullopt;
+  return PageResponse{401, "needs the user default and the password of client.requirepass\n"};
 }
 
 }  // namespace seshat

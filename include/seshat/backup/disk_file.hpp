@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/backup/disk_file.hpp - files and pipes from which and to which backups are copied.
 //
-//   NewFile    NAME.partial ── fsync, rename ──> NAME, which is complete from the start
+//   AtomicFile    NAME.partial ── fsync, rename ──> NAME, which is complete from the start
 //
 // An older file of the same name stays until the new one is complete.
 //
@@ -76,7 +76,7 @@ inline Error file_error(const std::string& name, std::string_view what) {
 }
 
 // Creates a temporary file. It is unlinked at once, so nothing is left if this program is killed.
-[[nodiscard]] inline Result<FileHandle> temporary_file() {
+[[nodiscard]] inline Result<FileHandle> create_temporary_file() {
   std::string path = temporary_directory() + "/seshat-XXXXXX";
   FileHandle file(::mkstemp(path.data()));
   if (file.fd() < 0) return detail::file_error(path, "can't be created (set TMPDIR)");
@@ -146,12 +146,13 @@ inline Error file_error(const std::string& name, std::string_view what) {
 
 // A file that is written under a temporary name, and renamed by commit(). The destructor removes it
 // unless it was renamed.
-class NewFile {
+class AtomicFile {
  public:
   // Creates the file under the temporary name `partial` (default: path + ".partial"), which must be
   // in the same directory as `path`. A file lock keeps two programs from writing the file at once.
   // A temporary file left by a killed program is overwritten.
-  [[nodiscard]] static Result<NewFile> create(const std::string& path, std::string partial = {}) {
+  [[nodiscard]] static Result<AtomicFile> create(const std::string& path,
+                                                 std::string partial = {}) {
     std::error_code ignored;
     if (std::filesystem::is_directory(path, ignored)) {
       return Error{path + " is a directory: name a file in it"};
@@ -163,7 +164,7 @@ class NewFile {
                    " is a link, device, pipe or socket: name a file, or use - for the standard "
                    "output"};
     }
-    NewFile created(path);
+    AtomicFile created(path);
     if (partial.empty()) partial = path + ".partial";
     created.file_ =
         FileHandle(::open(partial.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600));
@@ -184,12 +185,12 @@ class NewFile {
     return created;
   }
 
-  NewFile(NewFile&& other) noexcept
+  AtomicFile(AtomicFile&& other) noexcept
       : path_(std::move(other.path_)),
         partial_path_(std::exchange(other.partial_path_, {})),
         file_(std::move(other.file_)) {}
-  NewFile& operator=(NewFile&&) = delete;
-  ~NewFile() {
+  AtomicFile& operator=(AtomicFile&&) = delete;
+  ~AtomicFile() {
     if (!partial_path_.empty()) ::unlink(partial_path_.c_str());
   }
 
@@ -208,7 +209,7 @@ class NewFile {
   }
 
  private:
-  explicit NewFile(std::string path) : path_(std::move(path)) {}
+  explicit AtomicFile(std::string path) : path_(std::move(path)) {}
 
   std::string path_;
   std::string partial_path_;  // the temporary path; empty: there is no file to remove
@@ -216,11 +217,11 @@ class NewFile {
 };
 
 // A byte buffer that is stored in a temporary file.
-class Spool {
+class TempFileBuffer {
  public:
   [[nodiscard]] Result<void> append(std::string_view bytes) {
     if (file_.fd() < 0) {
-      Result<FileHandle> file = temporary_file();
+      Result<FileHandle> file = create_temporary_file();
       if (!file) return file.error();
       file_ = *std::move(file);
     }
@@ -231,22 +232,22 @@ class Spool {
   }
   // Reads the next `size` bytes, or fewer at the end. Returns how many were read.
   [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
-    ::lseek(file_.fd(), static_cast<off_t>(read_bytes_), SEEK_SET);
+    ::lseek(file_.fd(), static_cast<off_t>(read_offset_), SEEK_SET);
     Result<std::size_t> got =
         read_up_to(file_.fd(), into, std::min<std::uint64_t>(size, unread_bytes()), kNameInErrors);
-    if (got) read_bytes_ += *got;
+    if (got) read_offset_ += *got;
     return got;
   }
-  void rewind() { read_bytes_ = 0; }
+  void rewind() { read_offset_ = 0; }
   [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }
-  [[nodiscard]] std::uint64_t unread_bytes() const { return size_bytes_ - read_bytes_; }
+  [[nodiscard]] std::uint64_t unread_bytes() const { return size_bytes_ - read_offset_; }
 
  private:
   static constexpr const char* kNameInErrors = "a temporary file (TMPDIR names its directory)";
 
   FileHandle file_;
   std::uint64_t size_bytes_ = 0;
-  std::uint64_t read_bytes_ = 0;
+  std::uint64_t read_offset_ = 0;
 };
 
 }  // namespace seshat::backup

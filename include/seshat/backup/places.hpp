@@ -39,21 +39,21 @@ class InputFile {
     std::string beginning(16, '\0');
     const Result<std::size_t> got = input.read(beginning.data(), beginning.size());
     if (!got) return Error{location + ": " + got.error().text};
-    if (*got == 0 && input.rclone_) return Error{location + ": " += Rclone::kNotFound};
+    if (*got == 0 && input.rclone_) return Error{location + ": " += Rclone::kNotFoundMessage};
     input.first_bytes_ = beginning.substr(0, *got);
-    input.read_bytes_ = 0;
+    input.bytes_read_ = 0;
     return input;
   }
 
   // Reads the next `size` bytes, or fewer at the end. Returns how many were read.
   [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
     const std::size_t buffered_bytes =
-        read_bytes_ < first_bytes_.size() ? first_bytes_.copy(into, size, read_bytes_) : 0;
+        bytes_read_ < first_bytes_.size() ? first_bytes_.copy(into, size, bytes_read_) : 0;
     Result<std::size_t> got =
         rclone_ ? rclone_->read(into + buffered_bytes, size - buffered_bytes)
                 : read_up_to(file_.fd(), into + buffered_bytes, size - buffered_bytes, name_);
     if (!got) return got;
-    read_bytes_ += buffered_bytes + *got;
+    bytes_read_ += buffered_bytes + *got;
     return buffered_bytes + *got;
   }
 
@@ -62,24 +62,24 @@ class InputFile {
   [[nodiscard]] Result<void> rewind() {
     if (Result<void> copied = size_bytes_ == 0 ? copy_to_temporary_file() : Result<void>(); !copied)
       return copied;
-    read_bytes_ = 0;
+    bytes_read_ = 0;
     if (::lseek(file_.fd(), static_cast<off_t>(first_bytes_.size()), SEEK_SET) >= 0) return {};
     return detail::file_error(name_, "can't be read again");
   }
 
   [[nodiscard]] const std::string& name() const { return name_; }
   // Returns the first 16 bytes of the file, which identify its format.
-  [[nodiscard]] std::string_view beginning() const { return first_bytes_; }
+  [[nodiscard]] std::string_view first_bytes() const { return first_bytes_; }
   // Returns the size of the file, or 0 if it is unknown.
   [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }
   // Returns how many bytes were read since open() or the last rewind().
-  [[nodiscard]] std::uint64_t read_bytes() const { return read_bytes_; }
+  [[nodiscard]] std::uint64_t bytes_read() const { return bytes_read_; }
 
  private:
   explicit InputFile(std::string name) : name_(std::move(name)) {}
 
   [[nodiscard]] Result<void> copy_to_temporary_file() {
-    Result<FileHandle> copy = temporary_file();
+    Result<FileHandle> copy = create_temporary_file();
     if (!copy) return copy.error();
     for (std::array<char, 65'536> bytes{};;) {
       const Result<std::size_t> got = read(bytes.data(), bytes.size());
@@ -90,7 +90,7 @@ class InputFile {
     }
     file_ = *std::move(copy);
     rclone_.reset();
-    size_bytes_ = read_bytes_;
+    size_bytes_ = bytes_read_;
     return {};
   }
 
@@ -99,7 +99,7 @@ class InputFile {
   std::unique_ptr<Rclone> rclone_;
   std::string first_bytes_;
   std::uint64_t size_bytes_ = 0;
-  std::uint64_t read_bytes_ = 0;
+  std::uint64_t bytes_read_ = 0;
 };
 
 // The destination of a backup: a file, a URL or stdout. Files and URLs have a temporary name until
@@ -118,8 +118,8 @@ class OutputFile {
       if (!rclone) return Error{location + ": " + rclone.error().text};
       output.rclone_ = *std::move(rclone);
     } else if (location != "-") {
-      if (Result<void> checked = check_path(location); !checked) return checked.error();
-      Result<NewFile> file = NewFile::create(location, partial);
+      if (Result<void> checked = check_destination_path(location); !checked) return checked.error();
+      Result<AtomicFile> file = AtomicFile::create(location, partial);
       if (!file) return file.error();
       output.file_.emplace(*std::move(file));
     }
@@ -143,7 +143,7 @@ class OutputFile {
  private:
   // Rejects paths that are probably mistakes: an existing file that is not a backup, and rclone's
   // "remote:path" syntax. A colon before a digit is allowed, as in a time of day.
-  [[nodiscard]] static Result<void> check_path(const std::string& path) {
+  [[nodiscard]] static Result<void> check_destination_path(const std::string& path) {
     const std::size_t colon = path.find(':');
     if (colon < path.find('/') && (path[colon + 1] < '0' || path[colon + 1] > '9'))
       return Error{path + " would be a local file: write rclone://REMOTE/PATH, or begin with ./"};
@@ -151,8 +151,8 @@ class OutputFile {
     if (!std::filesystem::is_regular_file(std::filesystem::symlink_status(path, ignored)))
       return {};
     const Result<InputFile> old = InputFile::open(path);
-    if (!old || old->beginning().empty() || old->beginning().starts_with("seshat backup ") ||
-        old->beginning().starts_with("REDIS"))
+    if (!old || old->first_bytes().empty() || old->first_bytes().starts_with("seshat backup ") ||
+        old->first_bytes().starts_with("REDIS"))
       return {};
     return Error{path + " exists, and is no backup: choose another name, or delete it"};
   }
@@ -162,7 +162,7 @@ class OutputFile {
   }
 
   std::string location_;
-  std::optional<NewFile> file_;
+  std::optional<AtomicFile> file_;
   std::unique_ptr<Rclone> rclone_;
 };
 
@@ -175,7 +175,7 @@ class OutputFile {
   std::vector<std::string> names;
   if (is_url(folder)) {
     Result<std::string> lines = Rclone::run({"lsf", "--files-only", folder});
-    if (!lines && lines.error().text == Rclone::kNotFound) return names;
+    if (!lines && lines.error().text == Rclone::kNotFoundMessage) return names;
     if (!lines) return Error{folder + ": " + lines.error().text};
     for (const std::string_view name : split(*lines, "\n")) names.emplace_back(name);
   } else {

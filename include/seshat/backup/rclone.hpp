@@ -30,7 +30,7 @@ namespace seshat::backup {
 }
 
 // Converts a URL to rclone's "remote:path" syntax.
-[[nodiscard]] inline Result<std::string> rclone_path(const std::string& url) {
+[[nodiscard]] inline Result<std::string> url_to_rclone_path(const std::string& url) {
   const std::string scheme = url.substr(0, url.find("://"));
   std::string path = url.substr(scheme.size() + 3);
   if (path.empty() || path[0] == '/' || path[0] == '-')
@@ -46,23 +46,23 @@ namespace seshat::backup {
 // after it has exited raises no SIGPIPE.
 class Rclone {
  public:
-  static constexpr std::string_view kNotFound = "there is no such file or folder";
+  static constexpr std::string_view kNotFoundMessage = "there is no such file or folder";
 
   // Starts rclone. `words` has its subcommand, flags and URLs.
   [[nodiscard]] static Result<std::unique_ptr<Rclone>> start(std::vector<std::string> words) {
     // Raise rclone's S3 chunk size. S3 allows 10,000 chunks per upload, so the default size would
     // limit a backup to 48 GB.
-    constexpr const char* kScript =
+    constexpr const char* kLaunchScript =
         R"(umask 077; RCLONE_S3_CHUNK_SIZE=${RCLONE_S3_CHUNK_SIZE:-32M} exec rclone -q "$@")";
     for (std::string& word : words) {
-      Result<std::string> path = is_url(word) ? rclone_path(word) : word;
+      Result<std::string> path = is_url(word) ? url_to_rclone_path(word) : word;
       if (!path) return path.error();
       word = *path;
     }
-    words.insert(words.begin(), {"sh", "-c", kScript, "sh"});
+    words.insert(words.begin(), {"sh", "-c", kLaunchScript, "sh"});
     std::vector<char*> arguments(words.size() + 1);
     std::ranges::transform(words, arguments.begin(), [](std::string& word) { return word.data(); });
-    Result<FileHandle> errors = temporary_file();
+    Result<FileHandle> errors = create_temporary_file();
     if (!errors) return errors.error();
     std::array<int, 2> ends{};
     if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
@@ -134,7 +134,7 @@ class Rclone {
     pid_ = 0;
     const int code = WIFEXITED(status) ? WEXITSTATUS(status) : -1;
     if (code != 0) exit_result_ = Error{"rclone has failed: " + last_error_message()};
-    if (code == 3 || code == 4) exit_result_ = Error{std::string(kNotFound)};
+    if (code == 3 || code == 4) exit_result_ = Error{std::string(kNotFoundMessage)};
     if (code == 127)
       exit_result_ = Error{"a URL needs the program rclone: install it, or name a local file"};
     return exit_result_;

@@ -57,17 +57,17 @@
 namespace seshat::backup {
 
 // The opcode of a function library, in an RDB file or in the payload of FUNCTION DUMP.
-inline constexpr std::uint8_t kRdbLibrary = 245;
+inline constexpr std::uint8_t kRdbLibraryOpcode = 245;
 
 // ---- Packed strings -----------------------------------------------------------------------------
 
 inline constexpr std::uint8_t kPackedEndMarker = 0xff;
 
 inline void unpack_intset(Unpacker& in, std::vector<std::string>& out) {
-  const std::uint64_t size_bytes = read_little_endian(in.take(4));
-  if (size_bytes != 2 && size_bytes != 4 && size_bytes != 8) in.fail();
-  std::uint64_t count = read_little_endian(in.take(4));
-  for (; count > 0 && !in.is_damaged(); --count) out.push_back(in.integer(size_bytes));
+  const std::uint64_t size_bytes = read_little_endian(in.read_bytes(4));
+  if (size_bytes != 2 && size_bytes != 4 && size_bytes != 8) in.mark_damaged();
+  std::uint64_t count = read_little_endian(in.read_bytes(4));
+  for (; count > 0 && !in.is_damaged(); --count) out.push_back(in.read_integer_as_text(size_bytes));
 }
 
 // Returns the size (1 to 5 bytes) of the "backlen" field after a listpack element. That field
@@ -82,59 +82,60 @@ inline int backlen_size_bytes(std::size_t element_size_bytes) {
 
 // Reads the listpack element whose encoding byte is `first`. Sets `size_bytes` to the encoded size
 // of the element, including that byte.
-inline std::string listpack_element(Unpacker& in, std::uint8_t first, std::size_t& size_bytes) {
+inline std::string read_listpack_element(Unpacker& in, std::uint8_t first,
+                                         std::size_t& size_bytes) {
   const auto string = [&](std::size_t head_bytes, std::uint64_t length) {
     size_bytes = head_bytes + length;
-    return std::string(in.take(length));
+    return std::string(in.read_bytes(length));
   };
   const auto integer = [&](std::size_t bytes) {
     size_bytes = 1 + bytes;
-    return in.integer(bytes);
+    return in.read_integer_as_text(bytes);
   };
   size_bytes = 1;
   if (first < 0x80) return std::to_string(first);
   if (first < 0xc0) return string(1, first & 0x3fU);
   if (first < 0xe0) {
     size_bytes = 2;
-    const int bits = (first & 0x1f) << 8 | in.byte();
+    const int bits = (first & 0x1f) << 8 | in.read_byte();
     return std::to_string(bits < 0x1000 ? bits : bits - 0x2000);
   }
   if (first < 0xf0) {
     const std::uint64_t high = first & 0xfU;
-    return string(2, high << 8 | in.byte());
+    return string(2, high << 8 | in.read_byte());
   }
-  if (first == 0xf0) return string(5, read_little_endian(in.take(4)));
+  if (first == 0xf0) return string(5, read_little_endian(in.read_bytes(4)));
   if (first == 0xf1) return integer(2);
   if (first == 0xf2) return integer(3);
   if (first == 0xf3) return integer(4);
   if (first == 0xf4) return integer(8);
-  in.fail();
+  in.mark_damaged();
   return {};
 }
 
 inline void unpack_listpack(Unpacker& in, std::vector<std::string>& out) {
-  (void)in.take(6);
+  (void)in.read_bytes(6);
   while (!in.is_damaged()) {
-    const std::uint8_t first = in.byte();
+    const std::uint8_t first = in.read_byte();
     if (first == kPackedEndMarker) return;
     std::size_t size_bytes = 0;
-    out.push_back(listpack_element(in, first, size_bytes));
-    (void)in.take(static_cast<std::uint64_t>(backlen_size_bytes(size_bytes)));
+    out.push_back(read_listpack_element(in, first, size_bytes));
+    (void)in.read_bytes(static_cast<std::uint64_t>(backlen_size_bytes(size_bytes)));
   }
 }
 
 // Reads a ziplist element: its encoding byte and its data. The caller has already skipped the size
 // of the previous element.
-inline std::string ziplist_element(Unpacker& in) {
-  const std::uint8_t first = in.byte();
+inline std::string read_ziplist_element(Unpacker& in) {
+  const std::uint8_t first = in.read_byte();
   const std::uint64_t low_bits = first & 0x3fU;
   switch (first >> 6) {
     case 0:
-      return std::string(in.take(low_bits));
+      return std::string(in.read_bytes(low_bits));
     case 1:
-      return std::string(in.take(low_bits << 8 | in.byte()));
+      return std::string(in.read_bytes(low_bits << 8 | in.read_byte()));
     case 2:
-      return std::string(in.take(read_big_endian(in.take(4))));
+      return std::string(in.read_bytes(read_big_endian(in.read_bytes(4))));
     default:
       break;
   }
@@ -142,37 +143,37 @@ inline std::string ziplist_element(Unpacker& in) {
   constexpr std::array<std::pair<std::uint8_t, std::size_t>, 5> kIntegerEncodings = {
       {{0xc0, 2}, {0xd0, 4}, {0xe0, 8}, {0xf0, 3}, {0xfe, 1}}};
   for (const auto& [code, size_bytes] : kIntegerEncodings) {
-    if (first == code) return in.integer(size_bytes);
+    if (first == code) return in.read_integer_as_text(size_bytes);
   }
-  if (first < 0xf1 || first > 0xfd) in.fail();
+  if (first < 0xf1 || first > 0xfd) in.mark_damaged();
   return std::to_string((first & 0xf) - 1);
 }
 
 inline void unpack_ziplist(Unpacker& in, std::vector<std::string>& out) {
-  (void)in.take(10);
+  (void)in.read_bytes(10);
   while (!in.is_damaged()) {
-    const std::uint8_t before = in.byte();
+    const std::uint8_t before = in.read_byte();
     if (before == kPackedEndMarker) return;
-    if (before == 0xfe) (void)in.take(4);
-    out.push_back(ziplist_element(in));
+    if (before == 0xfe) (void)in.read_bytes(4);
+    out.push_back(read_ziplist_element(in));
   }
 }
 
 // Appends the fields and values of a zipmap to `out`, skipping the padding after each value.
 inline void unpack_zipmap(Unpacker& in, std::vector<std::string>& out) {
-  (void)in.take(1);
+  (void)in.read_bytes(1);
   for (bool is_value = false; !in.is_damaged(); is_value = !is_value) {
-    const std::uint8_t first = in.byte();
+    const std::uint8_t first = in.read_byte();
     if (first == kPackedEndMarker) return;
-    const std::uint64_t length = first == 0xfe ? read_little_endian(in.take(4)) : first;
-    const std::uint8_t unused_bytes = is_value ? in.byte() : std::uint8_t{0};
-    out.emplace_back(in.take(length));
-    (void)in.take(unused_bytes);
+    const std::uint64_t length = first == 0xfe ? read_little_endian(in.read_bytes(4)) : first;
+    const std::uint8_t unused_bytes = is_value ? in.read_byte() : std::uint8_t{0};
+    out.emplace_back(in.read_bytes(length));
+    (void)in.read_bytes(unused_bytes);
   }
 }
 
 // Builds a listpack, Redis' compact encoding of a sequence of strings and integers.
-class Listpack {
+class ListpackBuilder {
  public:
   void add_string(std::string_view string) {
     const std::size_t before = elements_.size();
@@ -202,16 +203,16 @@ class Listpack {
   }
 
   // Appends all elements of `other`.
-  void append(const Listpack& other) {
+  void append(const ListpackBuilder& other) {
     elements_ += other.elements_;
     count_ += other.count_;
   }
 
-  [[nodiscard]] std::string bytes() const {
-    constexpr std::size_t kHeadBytes = 6;
+  [[nodiscard]] std::string serialize() const {
+    constexpr std::size_t kHeaderBytes = 6;
     constexpr std::uint64_t kMaxStoredCount = 65'535;  // a larger count is stored as this value
     std::string bytes;
-    append_little_endian(bytes, kHeadBytes + elements_.size() + 1, 4);
+    append_little_endian(bytes, kHeaderBytes + elements_.size() + 1, 4);
     append_little_endian(bytes, count_ < kMaxStoredCount ? count_ : kMaxStoredCount, 2);
     bytes += elements_;
     return bytes += '\xff';
@@ -280,7 +281,7 @@ class RdbInput {
   using Read = std::function<Result<std::size_t>(char* into, std::size_t size)>;
 
   // Returns a Read function over `bytes`, which must outlive it.
-  [[nodiscard]] static Read from_memory(std::string_view bytes) {
+  [[nodiscard]] static Read make_memory_reader(std::string_view bytes) {
     return [bytes](char* into, std::size_t size) mutable {
       const std::size_t got = bytes.copy(into, size);
       bytes.remove_prefix(got);
@@ -294,47 +295,47 @@ class RdbInput {
   // Creates a reader that gets its bytes from `read`. A string longer than `max_string_size_bytes`,
   // compressed or not, is treated as corruption.
   explicit RdbInput(Read read, std::uint64_t max_string_size_bytes = kMaxStringSizeBytes)
-      : read_(std::move(read)), max_string_size_bytes_(max_string_size_bytes) {}
+      : read_callback_(std::move(read)), max_string_size_bytes_(max_string_size_bytes) {}
 
   [[nodiscard]] bool is_valid() const { return !first_error_; }
   // Returns the first error. Call it only if !is_valid().
-  [[nodiscard]] const Error& problem() const { return *first_error_; }
+  [[nodiscard]] const Error& first_error() const { return *first_error_; }
 
   // Records `problem`, unless an earlier error is already recorded.
   void fail(Error problem) {
     if (!first_error_) first_error_ = std::move(problem);
   }
 
-  void fail_damaged(std::string_view why) {
+  void report_corruption(std::string_view why) {
     fail(Error{"the file is damaged near byte " + std::to_string(buffer_offset_ + consumed_bytes_) +
                ": " + std::string(why) + "; use another copy of it, or make a new dump"});
   }
 
   // Estimated CPU cost of unpacking one element, in units of about a nanosecond (base/budget.hpp).
   // A small input may unpack to many elements, so reading fails once the total cost exceeds the
-  // limit set by limit_work().
+  // limit set by set_work_limit().
   static constexpr std::uint64_t kWorkPerElement = 60;
   // Makes reading fail once its CPU cost, as counted by count_work(), exceeds `max_bytes`.
-  void limit_work(std::uint64_t max_bytes) { max_work_bytes_ = max_bytes; }
+  void set_work_limit(std::uint64_t max_bytes) { max_work_units_ = max_bytes; }
   // Adds `bytes` to the cost of decoding. Reading fails once the cost exceeds the work limit.
   void count_work(std::uint64_t bytes) {
-    work_bytes_ += bytes;
-    if (work_bytes_ > max_work_bytes_) fail(Error{"it takes too long to read"});
+    work_units_ += bytes;
+    if (work_units_ > max_work_units_) fail(Error{"it takes too long to read"});
   }
-  [[nodiscard]] std::uint64_t work_bytes() const { return work_bytes_; }
+  [[nodiscard]] std::uint64_t work_units() const { return work_units_; }
   // Decodes `packed` (a listpack, ziplist, intset or zipmap) with `format`, and appends its
   // elements to `out`. Returns false if `packed` is damaged or the work limit is exceeded.
-  [[nodiscard]] bool unpack(void (*format)(Unpacker&, std::vector<std::string>&),
-                            std::string_view packed, std::vector<std::string>& out) {
+  [[nodiscard]] bool unpack_elements(void (*format)(Unpacker&, std::vector<std::string>&),
+                                     std::string_view packed, std::vector<std::string>& out) {
     if (!is_valid()) return false;
-    Unpacker in(packed, (max_work_bytes_ - work_bytes_) / kWorkPerElement);
+    Unpacker in(packed, (max_work_units_ - work_units_) / kWorkPerElement);
     format(in, out);
-    count_work(kWorkPerElement * in.take_count());
+    count_work(kWorkPerElement * in.read_count());
     return !in.is_damaged() && in.is_at_end();
   }
 
   [[nodiscard]] std::uint8_t read_byte() {
-    const std::string_view byte = take_up_to(1);
+    const std::string_view byte = read_chunk(1);
     return byte.empty() ? std::uint8_t{0} : static_cast<std::uint8_t>(byte.front());
   }
 
@@ -346,16 +347,16 @@ class RdbInput {
 
   [[nodiscard]] std::uint64_t read_length() {
     const LengthPrefix prefix = read_length_prefix();
-    if (prefix.is_encoding) fail_damaged("a length is missing");
+    if (prefix.is_special_encoding) report_corruption("a length is missing");
     return is_valid() ? prefix.number : 0;
   }
 
   void read_string(std::string& out) {
     out.clear();
     const LengthPrefix prefix = read_length_prefix();
-    if (!prefix.is_encoding) return read_bytes(prefix.number, out);
-    if (prefix.number == 3) return read_compressed(out);
-    if (prefix.number > 3) return fail_damaged("a string has an unknown encoding");
+    if (!prefix.is_special_encoding) return read_bytes(prefix.number, out);
+    if (prefix.number == 3) return read_compressed_string(out);
+    if (prefix.number > 3) return report_corruption("a string has an unknown encoding");
     const std::size_t size_bytes = std::size_t{1} << prefix.number;
     const std::size_t unused_bits = 64 - 8 * size_bytes;
     const std::uint64_t bits = read_little_endian(size_bytes) << unused_bits;
@@ -366,23 +367,23 @@ class RdbInput {
   // Appends the next `size_bytes` bytes to `out`. Unlike read_string(), it does not clear `out`.
   void read_bytes(std::uint64_t size_bytes, std::string& out) {
     if (size_bytes > max_string_size_bytes_) {
-      return fail_damaged("a string has an impossible length");
+      return report_corruption("a string has an impossible length");
     }
     while (size_bytes > 0 && is_valid()) {
-      const std::string_view chunk = take_up_to(size_bytes);
+      const std::string_view chunk = read_chunk(size_bytes);
       out += chunk;
       size_bytes -= chunk.size();
     }
   }
 
   void skip_bytes(std::uint64_t size_bytes) {
-    while (size_bytes > 0 && is_valid()) size_bytes -= take_up_to(size_bytes).size();
+    while (size_bytes > 0 && is_valid()) size_bytes -= read_chunk(size_bytes).size();
   }
 
   void skip_string() {
     const LengthPrefix prefix = read_length_prefix();
-    if (!prefix.is_encoding) return skip_bytes(prefix.number);
-    if (prefix.number > 3) return fail_damaged("a string has an unknown encoding");
+    if (!prefix.is_special_encoding) return skip_bytes(prefix.number);
+    if (prefix.number > 3) return report_corruption("a string has an unknown encoding");
     if (prefix.number < 3) return skip_bytes(std::uint64_t{1} << prefix.number);
     const std::uint64_t compressed_size_bytes = read_length();
     (void)read_length();
@@ -391,7 +392,7 @@ class RdbInput {
 
   // Returns whether the input is at its end. It may have to refill the buffer to find out.
   [[nodiscard]] bool reached_end() {
-    if (is_valid() && consumed_bytes_ == buffer_.size()) refill();
+    if (is_valid() && consumed_bytes_ == buffer_.size()) refill_buffer();
     return consumed_bytes_ == buffer_.size();
   }
 
@@ -408,7 +409,7 @@ class RdbInput {
   // The prefix of an RDB string: either its length, or the number of a special encoding.
   struct LengthPrefix {
     std::uint64_t number = 0;
-    bool is_encoding = false;
+    bool is_special_encoding = false;
   };
 
   [[nodiscard]] LengthPrefix read_length_prefix() {
@@ -418,7 +419,7 @@ class RdbInput {
     if (first < 0x80) return {low_bits << 8 | read_byte(), false};
     if (first == 0x80) return {read_big_endian(4), false};
     if (first == 0x81) return {read_big_endian(8), false};
-    if (first < 0xc0) fail_damaged("a length has an unknown encoding");
+    if (first < 0xc0) report_corruption("a length has an unknown encoding");
     return {low_bits, true};
   }
 
@@ -428,26 +429,26 @@ class RdbInput {
     return number;
   }
 
-  void read_compressed(std::string& out) {
+  void read_compressed_string(std::string& out) {
     const std::uint64_t compressed_size_bytes = read_length();
     const std::uint64_t size_bytes = read_length();
     if (size_bytes > max_string_size_bytes_) {
-      return fail_damaged("a string has an impossible length");
+      return report_corruption("a string has an impossible length");
     }
     count_work(2 * size_bytes);
     std::string compressed;
     read_bytes(compressed_size_bytes, compressed);
     if (is_valid() && !decompress_lzf(compressed, size_bytes, out)) {
-      fail_damaged("a string can't be decompressed");
+      report_corruption("a string can't be decompressed");
     }
   }
 
   // Consumes and returns 1 to `at_most` bytes, or none after an error. The returned view is valid
   // until the next read from this input.
-  [[nodiscard]] std::string_view take_up_to(std::uint64_t at_most) {
+  [[nodiscard]] std::string_view read_chunk(std::uint64_t at_most) {
     constexpr std::uint64_t kWorkPerRead = 20;
     count_work(kWorkPerRead);
-    if (is_valid() && consumed_bytes_ == buffer_.size()) refill();
+    if (is_valid() && consumed_bytes_ == buffer_.size()) refill_buffer();
     if (is_valid() && buffer_.empty()) {
       fail(Error{"the file is incomplete: it ends after " + std::to_string(buffer_offset_) +
                  " bytes; use another copy of it, or make a new dump"});
@@ -459,11 +460,11 @@ class RdbInput {
   }
 
   // Replaces the contents of `buffer_` with the next bytes of the input.
-  void refill() {
+  void refill_buffer() {
     (void)checksum();
     buffer_offset_ += buffer_.size();
     buffer_.resize(kBufferSizeBytes);
-    Result<std::size_t> got = read_(buffer_.data(), buffer_.size());
+    Result<std::size_t> got = read_callback_(buffer_.data(), buffer_.size());
     buffer_.resize(got ? *got : 0);
     consumed_bytes_ = 0;
     checksummed_bytes_ = 0;
@@ -471,7 +472,7 @@ class RdbInput {
   }
 
   // The callback that supplies the input bytes.
-  Read read_;
+  Read read_callback_;
   const std::uint64_t max_string_size_bytes_;
   std::optional<Error> first_error_;
   std::string buffer_;
@@ -480,8 +481,8 @@ class RdbInput {
   std::uint64_t checksum_ = 0;
   std::uint64_t buffer_offset_ = 0;  // offset of `buffer_` in the input
   // The CPU cost of reading so far, in the units of base/budget.hpp.
-  std::uint64_t work_bytes_ = 0;
-  std::uint64_t max_work_bytes_ = ~std::uint64_t{0};
+  std::uint64_t work_units_ = 0;
+  std::uint64_t max_work_units_ = ~std::uint64_t{0};
 };
 
 // ---- Writing ------------------------------------------------------------------------------------
@@ -505,28 +506,28 @@ inline void append_rdb_string(std::string_view string, std::string& out) {
 }
 
 inline void append_rdb_library(std::string_view code, std::string& out) {
-  out += static_cast<char>(kRdbLibrary);
+  out += static_cast<char>(kRdbLibraryOpcode);
   append_rdb_string(code, out);
 }
 
 // Returns the RDB type byte for values of `type`.
-[[nodiscard]] inline char rdb_type_number(Type type) {
+[[nodiscard]] inline char rdb_type_byte(RecordType type) {
   constexpr std::array<char, 9> kRdbTypeBytes = {0, 0, 4, 1, 2, 5, 19, 0, 24};  // indexed by Type
   return kRdbTypeBytes.at(static_cast<std::size_t>(type));
 }
 
 // Appends the RDB header of a collection with `count` elements. RDB stores the expiry of a hash
 // field as (time - base + 1), so this writes a base of 1 ms, which leaves the times unchanged.
-inline void append_rdb_collection_header(Type type, std::uint64_t count, std::string& out) {
-  if (type == Type::kExpiringHash) append_little_endian(out, 1, 8);
+inline void append_rdb_collection_header(RecordType type, std::uint64_t count, std::string& out) {
+  if (type == RecordType::kExpiringHash) append_little_endian(out, 1, 8);
   append_rdb_length(count, out);
 }
 
-inline void append_rdb_element(Type type, const Element& element, std::string& out) {
-  if (type == Type::kExpiringHash) append_rdb_length(element.expires_at_ms, out);
+inline void append_rdb_element(RecordType type, const Element& element, std::string& out) {
+  if (type == RecordType::kExpiringHash) append_rdb_length(element.expires_at_ms, out);
   append_rdb_string(element.name, out);
   if (is_hash(type)) append_rdb_string(element.value, out);
-  if (type == Type::kSortedSet) {
+  if (type == RecordType::kSortedSet) {
     append_little_endian(out, std::bit_cast<std::uint64_t>(element.score), 8);
   }
 }

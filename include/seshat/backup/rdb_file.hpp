@@ -46,7 +46,7 @@
 namespace seshat::backup {
 
 // Returns whether a file is an RDB file, given at least its first six bytes.
-[[nodiscard]] inline bool is_rdb(std::string_view beginning) {
+[[nodiscard]] inline bool has_rdb_magic(std::string_view beginning) {
   return beginning.starts_with("REDIS") || beginning.starts_with("VALKEY");
 }
 
@@ -57,7 +57,7 @@ namespace detail {
 enum RdbCode : std::uint8_t {
   kFirstOpcode = 240,  // smaller codes are value types
   kSlotSize = 244,
-  kLibrary = kRdbLibrary,
+  kLibrary = kRdbLibraryOpcode,
   kModuleAux = 247,
   kIdleTime = 248,
   kUseFrequency = 249,
@@ -70,8 +70,8 @@ enum RdbCode : std::uint8_t {
 };
 
 // RDB type numbers of the value types that Seshat does not support.
-inline constexpr std::uint8_t kModule = 7;
-inline constexpr std::uint8_t kArray = 28;
+inline constexpr std::uint8_t kRdbTypeModule = 7;
+inline constexpr std::uint8_t kRdbTypeArray = 28;
 
 // Skips `count` integers in RDB's length encoding.
 inline void skip_lengths(RdbInput& input, int count) {
@@ -80,7 +80,7 @@ inline void skip_lengths(RdbInput& input, int count) {
 
 // Skips the data of a Redis module. The data is a series of (opcode, value) pairs that ends with
 // opcode 0.
-inline void skip_module(RdbInput& input) {
+inline void skip_module_data(RdbInput& input) {
   while (input.is_valid()) {
     switch (input.read_length()) {
       case 0:
@@ -99,17 +99,17 @@ inline void skip_module(RdbInput& input) {
         input.skip_string();
         break;
       default:
-        input.fail_damaged("data of a module can't be read");
+        input.report_corruption("data of a module can't be read");
     }
   }
 }
 
 // Returns the name of a module's type. `id` has nine characters of 6 bits, then a 10-bit version.
-inline std::string module_type(std::uint64_t id) {
-  constexpr std::string_view kCharacters =
+inline std::string module_type_name(std::uint64_t id) {
+  constexpr std::string_view kModuleNameAlphabet =
       "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
   std::string name;
-  for (int shift = 58; shift >= 10; shift -= 6) name += kCharacters[id >> shift & 63];
+  for (int shift = 58; shift >= 10; shift -= 6) name += kModuleNameAlphabet[id >> shift & 63];
   return name;
 }
 
@@ -126,43 +126,43 @@ inline void skip_array(RdbInput& input) {
 }
 
 // Converts a signed expiry time from the file to Unix milliseconds. Negative times become 0.
-inline std::uint64_t expiry_ms(std::int64_t time, std::int64_t unit_ms) {
+inline std::uint64_t to_expiry_ms(std::int64_t time, std::int64_t unit_ms) {
   return static_cast<std::uint64_t>(std::max<std::int64_t>(time, 0) * unit_ms);
 }
 
 }  // namespace detail
 
-class RdbReader final : public Source {
+class RdbReader final : public RecordSource {
  public:
   // Opens an RDB file and reads its header. Error messages say "the file"; the caller adds its
   // name.
   [[nodiscard]] static Result<std::unique_ptr<RdbReader>> open(RdbInput::Read read) {
     std::unique_ptr<RdbReader> reader(new RdbReader(std::move(read)));
     reader->read_header();
-    if (!reader->input_.is_valid()) return reader->input_.problem();
+    if (!reader->input_.is_valid()) return reader->input_.first_error();
     return reader;
   }
 
   // Returns the dump's creation time and server version. An RDB header has no log position or key
   // count.
-  [[nodiscard]] const Info& info() const override { return info_; }
+  [[nodiscard]] const BackupInfo& info() const override { return info_; }
 
   // Reads the next record. Returns false only at the end of a complete, undamaged file. If the file
-  // had keys of unsupported types, it returns an error instead of false, unless skip_unsupported()
+  // had keys of unsupported types, it returns an error instead of false, unless skip_unsupported_types()
   // was called.
   [[nodiscard]] Result<bool> next(Record& record) override {
     while (input_.is_valid() && !has_read_eof_) {
-      if (elements_) {
-        if (next_elements(record)) return true;
+      if (element_reader_) {
+        if (read_element_batch(record)) return true;
         continue;
       }
       const std::uint8_t code =
-          next_code_ ? *std::exchange(next_code_, std::nullopt) : input_.read_byte();
+          peeked_opcode_ ? *std::exchange(peeked_opcode_, std::nullopt) : input_.read_byte();
       if (!input_.is_valid()) break;
       if (code == detail::kLibrary) {
         input_.read_string(value_);
         if (!input_.is_valid()) break;
-        record = {0, Type::kLibrary, {}, value_};
+        record = {0, RecordType::kLibrary, {}, value_};
         return true;
       }
       if (code >= detail::kFirstOpcode) {
@@ -172,9 +172,9 @@ class RdbReader final : public Source {
       input_.read_string(key_);
       const std::optional<std::uint64_t> expires_at_ms =
           std::exchange(expires_at_ms_, std::nullopt);
-      if (RdbElementReader::type_of(code, version_)) {
-        elements_.emplace(input_, code, version_);
-        elements_expire_at_ms_ = expires_at_ms;
+      if (RdbElementReader::collection_type_of(code, rdb_version_)) {
+        element_reader_.emplace(input_, code, rdb_version_);
+        collection_expires_at_ms_ = expires_at_ms;
         continue;
       }
       if (code != 0) {
@@ -183,14 +183,16 @@ class RdbReader final : public Source {
       }
       input_.read_string(value_);
       if (!input_.is_valid()) break;
-      record = {database_, Type::kString, key_, value_, expires_at_ms};
+      record = {database_, RecordType::kString, key_, value_, expires_at_ms};
       return true;
     }
-    if (!input_.is_valid()) return input_.problem();
-    return end();
+    if (!input_.is_valid()) return input_.first_error();
+    return end_of_input_result();
   }
   // Describes the keys of unsupported types seen so far. Returns "" if there are none.
-  [[nodiscard]] std::string unsupported() const override { return unsupported_types_.text(); }
+  [[nodiscard]] std::string describe_unsupported_keys() const override {
+    return unsupported_types_.summary();
+  }
 
  private:
   explicit RdbReader(RdbInput::Read read) : input_(std::move(read)) {}
@@ -199,17 +201,19 @@ class RdbReader final : public Source {
     constexpr std::size_t kHeaderBytes = 9;
     std::string beginning;
     input_.read_bytes(kHeaderBytes, beginning);
-    if (!is_rdb(beginning)) {
+    if (!has_rdb_magic(beginning)) {
       return input_.fail(Error{"this is not a dump of Redis"});
     }
     if (!input_.is_valid()) return;
     const char* end = beginning.data() + beginning.size();
-    const auto parsed = std::from_chars(end - (beginning.starts_with('R') ? 4 : 3), end, version_);
-    if (parsed.ptr != end) return input_.fail_damaged("the version of the format is not a number");
+    const auto parsed =
+        std::from_chars(end - (beginning.starts_with('R') ? 4 : 3), end, rdb_version_);
+    if (parsed.ptr != end)
+      return input_.report_corruption("the version of the format is not a number");
     while (input_.is_valid()) {
       const std::uint8_t code = input_.read_byte();
       if (code != detail::kAuxField) {
-        next_code_ = code;
+        peeked_opcode_ = code;
         return;
       }
       read_aux_field();
@@ -235,19 +239,19 @@ class RdbReader final : public Source {
       case detail::kDatabase: {
         const std::uint64_t database = input_.read_length();
         if (database > std::numeric_limits<std::int32_t>::max()) {
-          return input_.fail_damaged("a database has an impossible number");
+          return input_.report_corruption("a database has an impossible number");
         }
         database_ = static_cast<std::uint32_t>(database);
         return;
       }
       case detail::kExpirySecs: {
         const auto time = static_cast<std::int32_t>(input_.read_little_endian(4));
-        expires_at_ms_ = detail::expiry_ms(time, 1000);
+        expires_at_ms_ = detail::to_expiry_ms(time, 1000);
         return;
       }
       case detail::kExpiryMs: {
         const auto time = static_cast<std::int64_t>(input_.read_little_endian(8));
-        expires_at_ms_ = detail::expiry_ms(time, 1);
+        expires_at_ms_ = detail::to_expiry_ms(time, 1);
         return;
       }
       case detail::kTableSizes:
@@ -260,9 +264,9 @@ class RdbReader final : public Source {
         return input_.skip_bytes(1);
       case detail::kModuleAux:
         detail::skip_lengths(input_, 3);  // the module's id, and when it loads this data
-        return detail::skip_module(input_);
+        return detail::skip_module_data(input_);
       case detail::kEndOfFile:
-        return read_end();
+        return verify_trailer();
       default:
         input_.fail(Error{"the file has a part of kind " + std::to_string(code) +
                           ", which this version of seshat does not know: copy the running server "
@@ -271,38 +275,38 @@ class RdbReader final : public Source {
   }
 
   // Verifies the checksum at the end of the RDB file, and checks that no bytes follow.
-  void read_end() {
+  void verify_trailer() {
     constexpr unsigned kFirstVersionWithChecksum = 5;
     has_read_eof_ = true;
-    if (version_ >= kFirstVersionWithChecksum) {
+    if (rdb_version_ >= kFirstVersionWithChecksum) {
       const std::uint64_t computed = input_.checksum();
       const std::uint64_t stored = input_.read_little_endian(8);
       if (input_.is_valid() && stored != 0 && stored != computed) {
-        return input_.fail_damaged("its checksum is wrong");
+        return input_.report_corruption("its checksum is wrong");
       }
     }
     if (input_.is_valid() && !input_.reached_end()) {
-      input_.fail_damaged("something follows the end of the dump");
+      input_.report_corruption("something follows the end of the dump");
     }
   }
 
   // Sets `record` to the next elements of the current key. Returns false if there are no more.
   // Empty collections are skipped, as in Redis.
-  [[nodiscard]] bool next_elements(Record& record) {
-    const std::uint64_t before = elements_->count();
-    const bool has_more = elements_->next_record(value_);
-    const bool has_any = elements_->count() != before;
-    record = {database_, elements_->type(), key_, value_, elements_expire_at_ms_};
-    if (!has_more) elements_.reset();
+  [[nodiscard]] bool read_element_batch(Record& record) {
+    const std::uint64_t before = element_reader_->elements_read();
+    const bool has_more = element_reader_->next_record_value(value_);
+    const bool has_any = element_reader_->elements_read() != before;
+    record = {database_, element_reader_->type(), key_, value_, collection_expires_at_ms_};
+    if (!has_more) element_reader_.reset();
     return input_.is_valid() && has_any;
   }
 
   void skip_unsupported_value(std::uint8_t type) {
-    if (type == detail::kModule) {
-      unsupported_types_.add(detail::module_type(input_.read_length()), key_);
-      return detail::skip_module(input_);
+    if (type == detail::kRdbTypeModule) {
+      unsupported_types_.add(detail::module_type_name(input_.read_length()), key_);
+      return detail::skip_module_data(input_);
     }
-    if (type == detail::kArray && version_ < kFirstValkeyVersion) {
+    if (type == detail::kRdbTypeArray && rdb_version_ < kFirstValkeyRdbVersion) {
       unsupported_types_.add("array", key_);
       return detail::skip_array(input_);
     }
@@ -313,38 +317,38 @@ class RdbReader final : public Source {
   }
 
   RdbInput input_;
-  Info info_;
-  unsigned version_ = 0;
-  std::optional<std::uint8_t> next_code_;  // an opcode or type byte that was read ahead
+  BackupInfo info_;
+  unsigned rdb_version_ = 0;
+  std::optional<std::uint8_t> peeked_opcode_;  // an opcode or type byte that was read ahead
   std::uint32_t database_ = 0;
   std::optional<std::uint64_t> expires_at_ms_;  // expiry time of the next key
   std::string key_;
   std::string value_;
-  std::optional<RdbElementReader> elements_;  // set while the current key has unread elements
-  std::optional<std::uint64_t> elements_expire_at_ms_;
+  std::optional<RdbElementReader> element_reader_;  // set while the current key has unread elements
+  std::optional<std::uint64_t> collection_expires_at_ms_;
   UnsupportedTypes unsupported_types_;
   bool has_read_eof_ = false;
 };
 
-class RdbWriter final : public Sink {
+class RdbWriter final : public RecordSink {
  public:
   using Write = std::function<Result<void>(std::string_view bytes)>;
 
-  RdbWriter(const Info& info, Write write)
-      : write_(std::move(write)), buffer_("REDIS0010"), taken_at_ms_(info.taken_at_ms) {
+  RdbWriter(const BackupInfo& info, Write write)
+      : write_callback_(std::move(write)), buffer_("REDIS0010"), backup_time_ms_(info.taken_at_ms) {
     append_aux_field("seshat-ver", info.version);
     append_aux_field("ctime", std::to_string(info.taken_at_ms / 1000));
   }
 
   [[nodiscard]] Result<void> add(const Record& record) override {
-    if (record.type == Type::kUser) return {};
-    if (!record.continues()) {
+    if (record.type == RecordType::kUser) return {};
+    if (!record.is_continuation()) {
       if (Result<void> ended = end_key(); !ended) return ended;
     }
-    if (record.type == Type::kLibrary) {
+    if (record.type == RecordType::kLibrary) {
       append_rdb_library(record.value, buffer_);
-    } else if (record.type == Type::kStream) {
-      if (Result<void> added = add_stream(record); !added) return added;
+    } else if (record.type == RecordType::kStream) {
+      if (Result<void> added = add_stream_parts(record); !added) return added;
     } else if (is_collection(record.type)) {
       if (Result<void> added = add_elements(record); !added) return added;
     } else {
@@ -377,7 +381,7 @@ class RdbWriter final : public Sink {
       buffer_ += '\xfc';
       append_little_endian(buffer_, *record.expires_at_ms, 8);
     }
-    buffer_ += rdb_type_number(record.type);
+    buffer_ += rdb_type_byte(record.type);
     append_rdb_string(record.key, buffer_);
   }
 
@@ -385,28 +389,27 @@ class RdbWriter final : public Sink {
   // total number of elements, because RDB stores that count before the elements.
   [[nodiscard]] Result<void> add_elements(const Record& record) {
     ElementReader elements(record);
-    if (!record.continues()) {
+    if (!record.is_continuation()) {
       begin_key(record);
-      missing_elements_ = elements.total();
-      append_rdb_collection_header(record.type, elements.total(), buffer_);
+      elements_left_ = elements.total_elements();
+      append_rdb_collection_header(record.type, elements.total_elements(), buffer_);
     }
-    for (Element element; elements.next(element); --missing_elements_) {
-      if (missing_elements_ == 0)
-        return Error{"a key has more elements than its first record says"};
+    for (Element element; elements.next(element); --elements_left_) {
+      if (elements_left_ == 0) return Error{"a key has more elements than its first record says"};
       append_rdb_element(record.type, element, buffer_);
     }
     if (elements.is_damaged()) return Error{"a record is damaged"};
     return {};
   }
 
-  [[nodiscard]] Result<void> add_stream(const Record& record) {
+  [[nodiscard]] Result<void> add_stream_parts(const Record& record) {
     ElementReader parts(record);
-    if (!record.continues()) {
+    if (!record.is_continuation()) {
       begin_key(record);
-      stream_.emplace(kStreamOfRedis7, parts.total(), taken_at_ms_, buffer_);
+      stream_writer_.emplace(kStreamOfRedis7, parts.total_elements(), backup_time_ms_, buffer_);
     }
     for (Element part; parts.next(part);) {
-      if (!stream_ || !stream_->add(part.name, buffer_))
+      if (!stream_writer_ || !stream_writer_->add(part.name, buffer_))
         return Error{"a part of a stream is wrong"};
     }
     if (parts.is_damaged()) return Error{"a record is damaged"};
@@ -415,9 +418,10 @@ class RdbWriter final : public Sink {
 
   // Finishes the current key. Returns an error if some of its elements are missing.
   [[nodiscard]] Result<void> end_key() {
-    if (missing_elements_ != 0) return Error{"a key has too few elements"};
-    if (stream_ && !stream_->finish(buffer_)) return Error{"a stream has too few entries"};
-    stream_.reset();
+    if (elements_left_ != 0) return Error{"a key has too few elements"};
+    if (stream_writer_ && !stream_writer_->finish(buffer_))
+      return Error{"a stream has too few entries"};
+    stream_writer_.reset();
     return {};
   }
 
@@ -429,19 +433,19 @@ class RdbWriter final : public Sink {
 
   [[nodiscard]] Result<void> flush() {
     checksum_ = crc64(buffer_, checksum_);
-    Result<void> written = write_(buffer_);
+    Result<void> written = write_callback_(buffer_);
     buffer_.clear();
     return written;
   }
 
   // The callback that receives the bytes of the file.
-  Write write_;
+  Write write_callback_;
   std::string buffer_;
   std::uint64_t checksum_ = 0;  // CRC-64 of all flushed bytes
   std::optional<std::uint32_t> database_;
-  std::uint64_t missing_elements_ = 0;     // elements still expected for the current key
-  std::optional<RdbStreamWriter> stream_;  // set if the current key is a stream
-  const std::uint64_t taken_at_ms_;
+  std::uint64_t elements_left_ = 0;               // elements still expected for the current key
+  std::optional<RdbStreamWriter> stream_writer_;  // set if the current key is a stream
+  const std::uint64_t backup_time_ms_;
 };
 
 }  // namespace seshat::backup

@@ -79,11 +79,11 @@ enum RdbStreamType : std::uint8_t {
 namespace rdb_stream_detail {
 
 // A cursor over the listpack elements of a stream node. Reading past the end returns empty strings
-// and sets failed().
-class NodeElements {
+// and sets has_failed().
+class StreamNodeCursor {
  public:
-  explicit NodeElements(std::vector<std::string> elements) : elements_(std::move(elements)) {}
-  [[nodiscard]] bool failed() const { return has_failed_; }
+  explicit StreamNodeCursor(std::vector<std::string> elements) : elements_(std::move(elements)) {}
+  [[nodiscard]] bool has_failed() const { return has_failed_; }
   [[nodiscard]] bool is_at_end() const { return next_index_ >= elements_.size(); }
   [[nodiscard]] std::string_view next() {
     if (!is_at_end()) return elements_[next_index_++];
@@ -91,7 +91,7 @@ class NodeElements {
     return {};
   }
   // Reads an integer. Negative ones (id deltas) wrap modulo 2^64, as in Redis.
-  [[nodiscard]] std::uint64_t number() {
+  [[nodiscard]] std::uint64_t read_integer() {
     const std::string_view text = next();
     const bool is_negative = text.starts_with('-');
     const auto number = parse_number<std::uint64_t>(text.substr(is_negative ? 1 : 0));
@@ -99,8 +99,8 @@ class NodeElements {
     return is_negative ? 0 - number.value_or(0) : number.value_or(0);
   }
   // Reads a count, and fails if it exceeds the number of elements in the node.
-  [[nodiscard]] std::uint64_t count() {
-    const std::uint64_t count = number();
+  [[nodiscard]] std::uint64_t read_count() {
+    const std::uint64_t count = read_integer();
     if (count <= elements_.size()) return count;
     has_failed_ = true;
     return 0;
@@ -114,18 +114,18 @@ class NodeElements {
 
 enum EntryFlag : std::uint8_t { kDeleted = 1, kSameFields = 2 };
 
-inline void append_raw_id(const EntryId& id, std::string& out) {
+inline void append_raw_entry_id(const EntryId& id, std::string& out) {
   append_big_endian(out, id.time_ms, 8);
   append_big_endian(out, id.sequence, 8);
 }
 
 // Parses a stream entry id that is stored as two 8-byte big-endian numbers.
-inline EntryId parse_raw_id(std::string_view bytes) {
+inline EntryId parse_raw_entry_id(std::string_view bytes) {
   return {read_big_endian(bytes.substr(0, 8)),
           read_big_endian(bytes.substr(std::min<std::size_t>(8, bytes.size()), 8))};
 }
 
-inline void append_id(const EntryId& id, std::string& out) {
+inline void append_entry_id(const EntryId& id, std::string& out) {
   append_rdb_length(id.time_ms, out);
   append_rdb_length(id.sequence, out);
 }
@@ -139,12 +139,12 @@ inline void append_id(const EntryId& id, std::string& out) {
 class RdbStreamReader {
  public:
   RdbStreamReader(RdbInput& input, std::uint8_t type)
-      : input_(input), type_(type), nodes_left_(input.read_length()) {}
+      : input_(input), rdb_type_(type), nodes_left_(input.read_length()) {}
 
   // Reads the next item of the stream, such as an entry or a consumer group, into `part` as a
   // serialized StreamPart. Returns false at the end of the stream or after an error.
   [[nodiscard]] bool next(std::string& part) {
-    while (parts_.empty() && input_.is_valid()) {
+    while (queued_parts_.empty() && input_.is_valid()) {
       if (node_ && !node_->is_at_end()) {
         read_entry(*node_);
       } else if (nodes_left_ > 0) {
@@ -159,7 +159,7 @@ class RdbStreamReader {
         --consumers_left_;
         read_consumer();
       } else if (std::exchange(has_unread_nacks_, false)) {
-        consumer_.clear();  // entries released by XNACK have no consumer name, as in XPENDING
+        consumer_name_.clear();  // entries released by XNACK have no consumer name, as in XPENDING
         pending_entries_left_ = input_.read_length();
       } else if (groups_left_ > 0) {
         --groups_left_;
@@ -171,8 +171,8 @@ class RdbStreamReader {
       }
     }
     if (!input_.is_valid()) return false;
-    part = std::move(parts_.front());
-    parts_.pop_front();
+    part = std::move(queued_parts_.front());
+    queued_parts_.pop_front();
     return true;
   }
 
@@ -181,36 +181,36 @@ class RdbStreamReader {
   void read_node() {
     std::string bytes;
     input_.read_string(bytes);
-    node_first_id_ = rdb_stream_detail::parse_raw_id(bytes);
+    node_first_id_ = rdb_stream_detail::parse_raw_entry_id(bytes);
     input_.read_string(bytes);
     std::vector<std::string> elements;
-    if (!input_.unpack(unpack_listpack, bytes, elements)) return fail();
-    rdb_stream_detail::NodeElements& in = node_.emplace(std::move(elements));
-    (void)in.number();  // skip the number of entries
-    (void)in.number();  // skip the number of deleted entries
-    fields_.resize(in.count());
-    for (std::string_view& field : fields_) field = in.next();
-    (void)in.number();
-    if (in.failed()) fail();
+    if (!input_.unpack_elements(unpack_listpack, bytes, elements)) return report_corruption();
+    rdb_stream_detail::StreamNodeCursor& in = node_.emplace(std::move(elements));
+    (void)in.read_integer();  // skip the number of entries
+    (void)in.read_integer();  // skip the number of deleted entries
+    shared_field_names_.resize(in.read_count());
+    for (std::string_view& field : shared_field_names_) field = in.next();
+    (void)in.read_integer();
+    if (in.has_failed()) report_corruption();
   }
 
-  void read_entry(rdb_stream_detail::NodeElements& in) {
-    const std::uint64_t flags = in.number();
-    const std::uint64_t time_ms = in.number();
-    const EntryId id{node_first_id_.time_ms + time_ms, node_first_id_.sequence + in.number()};
-    const std::string id_text = text_of(id);
+  void read_entry(rdb_stream_detail::StreamNodeCursor& in) {
+    const std::uint64_t flags = in.read_integer();
+    const std::uint64_t time_ms = in.read_integer();
+    const EntryId id{node_first_id_.time_ms + time_ms, node_first_id_.sequence + in.read_integer()};
+    const std::string id_text = format_entry_id(id);
     StreamPart part = stream_entry_part(id_text);
     const bool has_same_fields = (flags & rdb_stream_detail::kSameFields) != 0;
-    const std::uint64_t count = has_same_fields ? fields_.size() : in.count();
+    const std::uint64_t count = has_same_fields ? shared_field_names_.size() : in.read_count();
     for (std::uint64_t i = 0; i < count; ++i) {
-      part.push_back(has_same_fields ? fields_[i] : in.next());
+      part.push_back(has_same_fields ? shared_field_names_[i] : in.next());
       part.push_back(in.next());
     }
-    (void)in.number();  // skip the number of listpack elements in this entry
-    if (in.failed()) return fail();
+    (void)in.read_integer();  // skip the number of listpack elements in this entry
+    if (in.has_failed()) return report_corruption();
     if ((flags & rdb_stream_detail::kDeleted) != 0) return;
-    if (id <= last_id_ || part.size() < 4) return fail();
-    add(part);
+    if (id <= last_id_ || part.size() < 4) return report_corruption();
+    queue_part(part);
     last_id_ = id;
     ++entry_count_;
   }
@@ -219,92 +219,93 @@ class RdbStreamReader {
   void read_metadata() {
     has_read_metadata_ = true;
     const std::uint64_t length = input_.read_length();
-    const EntryId last_id = read_id();
+    const EntryId last_id = read_entry_id();
     std::string deleted_id = "0-0";
     std::uint64_t added = length;
-    if (type_ != kStreamOfRedis5) {
-      (void)read_id();  // skip the id of the first entry
-      deleted_id = text_of(read_id());
+    if (rdb_type_ != kStreamOfRedis5) {
+      (void)read_entry_id();  // skip the id of the first entry
+      deleted_id = format_entry_id(read_entry_id());
       added = input_.read_length();
     }
     groups_left_ = input_.read_length();
     if (!input_.is_valid()) return;
-    if (length != entry_count_ || last_id < last_id_) return fail();
-    if (length == 0) add(empty_stream_part());
-    add(stream_metadata_part(text_of(last_id), std::to_string(added), deleted_id));
+    if (length != entry_count_ || last_id < last_id_) return report_corruption();
+    if (length == 0) queue_part(empty_stream_part());
+    queue_part(stream_metadata_part(format_entry_id(last_id), std::to_string(added), deleted_id));
   }
 
   // Reads a consumer group: its name, position, pending entries and number of consumers.
   void read_group() {
-    input_.read_string(group_);
-    const std::string last_id = text_of(read_id());
+    input_.read_string(group_name_);
+    const std::string last_id = format_entry_id(read_entry_id());
     std::string entries_read = "-1";
-    if (type_ != kStreamOfRedis5) {
+    if (rdb_type_ != kStreamOfRedis5) {
       entries_read = std::to_string(static_cast<std::int64_t>(input_.read_length()));
     }
-    if (!groups_.insert(group_).second) return fail();
-    add(stream_group_part(group_, last_id, entries_read));
+    if (!seen_group_names_.insert(group_name_).second) return report_corruption();
+    queue_part(stream_group_part(group_name_, last_id, entries_read));
     pending_entries_.clear();
     for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_valid(); --left) {
-      const EntryId id = read_raw_id();
+      const EntryId id = read_raw_entry_id();
       const std::uint64_t delivered_ms = input_.read_little_endian(8);
       pending_entries_[id] = {delivered_ms, input_.read_length()};
     }
     consumers_left_ = input_.read_length();
-    has_unread_nacks_ = type_ >= kStreamOfRedis88;
+    has_unread_nacks_ = rdb_type_ >= kStreamOfRedis88;
   }
 
   void read_consumer() {
-    input_.read_string(consumer_);
-    const std::string seen_ms = read_time();
-    add(stream_consumer_part(group_, consumer_, seen_ms,
-                             type_ >= kStreamOfRedis72 ? read_time() : seen_ms));
+    input_.read_string(consumer_name_);
+    const std::string seen_ms = read_timestamp_text();
+    queue_part(
+        stream_consumer_part(group_name_, consumer_name_, seen_ms,
+                             rdb_type_ >= kStreamOfRedis72 ? read_timestamp_text() : seen_ms));
     pending_entries_left_ = input_.read_length();
   }
 
   void read_pending_entry() {
-    const EntryId id = read_raw_id();
+    const EntryId id = read_raw_entry_id();
     const auto entry = pending_entries_.find(id);
-    if (entry == pending_entries_.end()) return fail();
-    add(stream_pending_entry_part(group_, consumer_, text_of(id),
-                                  std::to_string(entry->second.delivered_ms),
-                                  std::to_string(entry->second.deliveries)));
+    if (entry == pending_entries_.end()) return report_corruption();
+    queue_part(stream_pending_entry_part(group_name_, consumer_name_, format_entry_id(id),
+                                         std::to_string(entry->second.delivered_ms),
+                                         std::to_string(entry->second.deliveries)));
   }
 
   // Skips the stream's state for idempotent producers (XADD IDMP). It consists of two limits, a
   // list of producers, and two counters. Each producer has a name and a list of (string, entry id)
   // pairs.
   void skip_producers() {
-    (void)read_id();
+    (void)read_entry_id();
     for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_valid(); --left) {
       input_.skip_string();
       for (std::uint64_t ids = input_.read_length(); ids > 0 && input_.is_valid(); --ids) {
         input_.skip_string();
-        (void)read_id();
+        (void)read_entry_id();
       }
     }
-    (void)read_id();
+    (void)read_entry_id();
   }
 
   // Reads a 64-bit timestamp and returns it as decimal text. A negative timestamp becomes "0".
-  [[nodiscard]] std::string read_time() {
+  [[nodiscard]] std::string read_timestamp_text() {
     return std::to_string(
         std::max<std::int64_t>(0, static_cast<std::int64_t>(input_.read_little_endian(8))));
   }
-  void add(const StreamPart& part) {
-    parts_.push_back(serialize_stream_part(part));
-    input_.count_work(RdbInput::kWorkPerElement * part.size() + parts_.back().size());
+  void queue_part(const StreamPart& part) {
+    queued_parts_.push_back(serialize_stream_part(part));
+    input_.count_work(RdbInput::kWorkPerElement * part.size() + queued_parts_.back().size());
   }
-  [[nodiscard]] EntryId read_id() { return {input_.read_length(), input_.read_length()}; }
+  [[nodiscard]] EntryId read_entry_id() { return {input_.read_length(), input_.read_length()}; }
 
   // Reads a stream entry id in its fixed-size, 16-byte encoding.
-  [[nodiscard]] EntryId read_raw_id() {
+  [[nodiscard]] EntryId read_raw_entry_id() {
     std::string bytes;
     input_.read_bytes(16, bytes);
-    return rdb_stream_detail::parse_raw_id(bytes);
+    return rdb_stream_detail::parse_raw_entry_id(bytes);
   }
 
-  void fail() { input_.fail_damaged("a stream can't be read"); }
+  void report_corruption() { input_.report_corruption("a stream can't be read"); }
 
   // A stream entry that was delivered to a consumer, but not acknowledged.
   struct PendingEntry {
@@ -313,28 +314,30 @@ class RdbStreamReader {
   };
 
   RdbInput& input_;
-  const std::uint8_t type_;
+  const std::uint8_t rdb_type_;
   // The number of stream nodes (listpacks of entries) that are still unread.
   std::uint64_t nodes_left_;
   // The stream node (a listpack of entries) that is being read
-  std::optional<rdb_stream_detail::NodeElements> node_;
+  std::optional<rdb_stream_detail::StreamNodeCursor> node_;
   EntryId node_first_id_;
-  std::vector<std::string_view> fields_;  // field names shared by the entries of `node_`
+  std::vector<std::string_view>
+      shared_field_names_;  // field names shared by the entries of `node_`
   std::uint64_t entry_count_ = 0;
   EntryId last_id_;
-  std::set<std::string> groups_;
+  std::set<std::string> seen_group_names_;
   bool has_read_metadata_ = false;
-  bool has_unread_producers_ = type_ >= kStreamOfRedis86;  // the XADD IDMP state is still unread
+  bool has_unread_producers_ =
+      rdb_type_ >= kStreamOfRedis86;  // the XADD IDMP state is still unread
   // Whether the consumer group's list of entries released by XNACK is still to be read.
   bool has_unread_nacks_ = false;
   std::uint64_t groups_left_ = 0;
   // State of the consumer group and the consumer that are being read
-  std::string group_;
+  std::string group_name_;
   std::map<EntryId, PendingEntry> pending_entries_;
   std::uint64_t consumers_left_ = 0;
-  std::string consumer_;
+  std::string consumer_name_;
   std::uint64_t pending_entries_left_ = 0;
-  std::deque<std::string> parts_;  // serialized StreamParts that next() has yet to return
+  std::deque<std::string> queued_parts_;  // serialized StreamParts that next() has yet to return
 };
 
 // ---- Writing ------------------------------------------------------------------------------------
@@ -345,7 +348,7 @@ class RdbStreamWriter {
  public:
   // Begins a stream of `length` entries. `seen_ms` is written as every consumer's last-seen time.
   RdbStreamWriter(RdbStreamType type, std::uint64_t length, std::uint64_t seen_ms, std::string& out)
-      : type_(type), length_(length), consumer_seen_at_ms_(seen_ms) {
+      : rdb_type_(type), stream_length_(length), consumer_seen_at_ms_(seen_ms) {
     append_rdb_length((length + kEntriesPerNode - 1) / kEntriesPerNode, out);
   }
 
@@ -363,11 +366,11 @@ class RdbStreamWriter {
   // Returns false if entries or the metadata were never added.
   [[nodiscard]] bool finish(std::string& out) {
     if (!last_id_) return false;
-    append_rdb_length(length_, out);
-    rdb_stream_detail::append_id(*last_id_, out);
-    if (type_ != kStreamOfRedis5) {
-      rdb_stream_detail::append_id(first_id_, out);
-      rdb_stream_detail::append_id(max_deleted_id_, out);
+    append_rdb_length(stream_length_, out);
+    rdb_stream_detail::append_entry_id(*last_id_, out);
+    if (rdb_type_ != kStreamOfRedis5) {
+      rdb_stream_detail::append_entry_id(first_id_, out);
+      rdb_stream_detail::append_entry_id(max_deleted_id_, out);
       append_rdb_length(entries_added_, out);
     }
     append_rdb_length(groups_.size(), out);
@@ -383,7 +386,7 @@ class RdbStreamWriter {
     std::uint64_t delivered_ms = 0;
     std::uint64_t deliveries = 0;
   };
-  struct Group {
+  struct ConsumerGroup {
     EntryId last_id;
     std::uint64_t entries_read = 0;  // 2^64 - 1: unknown
     std::map<EntryId, PendingEntry> pending_entries;
@@ -392,7 +395,7 @@ class RdbStreamWriter {
 
   [[nodiscard]] bool add_entry(const StreamPart& part, std::string& out) {
     const std::optional<EntryId> id = parse_entry_id(part[1]);
-    if (!id || part.size() % 2 != 0 || entry_count_ == length_ || last_id_) return false;
+    if (!id || part.size() % 2 != 0 || entry_count_ == stream_length_ || last_id_) return false;
     if (entry_count_ == 0) first_id_ = *id;
     if (node_entry_count_ == 0) node_first_id_ = *id;
     const std::uint64_t fields = part.size() / 2 - 1;
@@ -403,7 +406,7 @@ class RdbStreamWriter {
     for (std::size_t i = 2; i < part.size(); ++i) node_.add_string(part[i]);
     node_.add_integer(static_cast<std::int64_t>(4 + 2 * fields));
     ++entry_count_;
-    if (++node_entry_count_ == kEntriesPerNode || entry_count_ == length_) write_node(out);
+    if (++node_entry_count_ == kEntriesPerNode || entry_count_ == stream_length_) write_node(out);
     return true;
   }
 
@@ -411,19 +414,19 @@ class RdbStreamWriter {
   // (Redis' master entry) is built here, because it contains the entry count. It lists no shared
   // field names.
   void write_node(std::string& out) {
-    Listpack node;
+    ListpackBuilder node;
     node.add_integer(static_cast<std::int64_t>(node_entry_count_));
     for (int i = 0; i < 3; ++i) node.add_integer(0);
     node.append(std::exchange(node_, {}));
     std::string id;
-    rdb_stream_detail::append_raw_id(node_first_id_, id);
+    rdb_stream_detail::append_raw_entry_id(node_first_id_, id);
     append_rdb_string(id, out);
-    append_rdb_string(node.bytes(), out);
+    append_rdb_string(node.serialize(), out);
     node_entry_count_ = 0;
   }
 
   [[nodiscard]] bool set_metadata(const StreamPart& part) {
-    if (part.size() != 6 || entry_count_ != length_) return false;
+    if (part.size() != 6 || entry_count_ != stream_length_) return false;
     last_id_ = parse_entry_id(part[1]);
     const auto added = parse_number<std::uint64_t>(part[3]);
     const auto deleted_id = parse_entry_id(part[5]);
@@ -457,13 +460,13 @@ class RdbStreamWriter {
     return true;
   }
 
-  void write_group(const std::string& name, const Group& group, std::string& out) const {
+  void write_group(const std::string& name, const ConsumerGroup& group, std::string& out) const {
     append_rdb_string(name, out);
-    rdb_stream_detail::append_id(group.last_id, out);
-    if (type_ != kStreamOfRedis5) append_rdb_length(group.entries_read, out);
+    rdb_stream_detail::append_entry_id(group.last_id, out);
+    if (rdb_type_ != kStreamOfRedis5) append_rdb_length(group.entries_read, out);
     append_rdb_length(group.pending_entries.size(), out);
     for (const auto& [id, entry] : group.pending_entries) {
-      rdb_stream_detail::append_raw_id(id, out);
+      rdb_stream_detail::append_raw_entry_id(id, out);
       append_little_endian(out, entry.delivered_ms, 8);
       append_rdb_length(entry.deliveries, out);
     }
@@ -471,32 +474,32 @@ class RdbStreamWriter {
     for (const auto& [consumer, ids] : group.consumers) {
       append_rdb_string(consumer, out);
       append_little_endian(out, consumer_seen_at_ms_, 8);
-      if (type_ == kStreamOfRedis72) append_little_endian(out, consumer_seen_at_ms_, 8);
+      if (rdb_type_ == kStreamOfRedis72) append_little_endian(out, consumer_seen_at_ms_, 8);
       append_rdb_length(ids.size(), out);
-      for (const EntryId& id : ids) rdb_stream_detail::append_raw_id(id, out);
+      for (const EntryId& id : ids) rdb_stream_detail::append_raw_entry_id(id, out);
     }
   }
 
-  const RdbStreamType type_;
-  const std::uint64_t length_;
+  const RdbStreamType rdb_type_;
+  const std::uint64_t stream_length_;
   const std::uint64_t consumer_seen_at_ms_;
   std::uint64_t entry_count_ = 0;  // number of entries added so far
-  Listpack node_;
+  ListpackBuilder node_;
   EntryId node_first_id_;  // id of the first entry in `node_`
   std::uint64_t node_entry_count_ = 0;
   EntryId first_id_;
   std::optional<EntryId> last_id_;  // the stream's last id; nullopt until set_metadata()
   EntryId max_deleted_id_;
   std::uint64_t entries_added_ = 0;
-  std::map<std::string, Group, std::less<>> groups_;
+  std::map<std::string, ConsumerGroup, std::less<>> groups_;
 };
 
 // ---- All types ----------------------------------------------------------------------------------
 
 // One of the ways in which Redis encodes a value type in RDB.
 struct RdbEncoding {
-  std::uint8_t number;  // the RDB type byte
-  Type type;
+  std::uint8_t type_byte;  // the RDB type byte
+  RecordType type;
   // The decoder for a compact encoding such as a listpack. Null if each element is a separate
   // string.
   void (*unpack)(Unpacker& in, std::vector<std::string>& out) = nullptr;
@@ -505,40 +508,40 @@ struct RdbEncoding {
 // The type bytes of values in an RDB file.
 inline constexpr std::uint8_t kSortedSetWithTextScores = 3;
 inline constexpr std::uint8_t kSortedSetWithBinaryScores = 5;
-inline constexpr std::uint8_t kQuicklist = 14;
-inline constexpr std::uint8_t kQuicklist2 = 18;
+inline constexpr std::uint8_t kRdbTypeQuicklist = 14;
+inline constexpr std::uint8_t kRdbTypeQuicklist2 = 18;
 inline constexpr std::uint8_t kHashWithExpiringFields = 22;
 // From this RDB type on, a hash begins with a base time for the expiry times of its fields.
 inline constexpr std::uint8_t kFirstTypeWithBaseTime = 24;
 // The highest RDB type byte that means the same in Redis and Valkey.
 inline constexpr std::uint8_t kLastTypeSharedWithValkey = 21;
 // RDB format versions from this number on belong to Valkey.
-inline constexpr std::uint64_t kFirstValkeyVersion = 80;
+inline constexpr std::uint64_t kFirstValkeyRdbVersion = 80;
 inline constexpr auto kRdbEncodings = std::to_array<RdbEncoding>({
-    {1, Type::kList},
-    {2, Type::kSet},
-    {kSortedSetWithTextScores, Type::kSortedSet},
-    {4, Type::kHash},
-    {kSortedSetWithBinaryScores, Type::kSortedSet},
-    {9, Type::kHash, unpack_zipmap},
-    {10, Type::kList, unpack_ziplist},
-    {11, Type::kSet, unpack_intset},
-    {12, Type::kSortedSet, unpack_ziplist},
-    {13, Type::kHash, unpack_ziplist},
-    {kQuicklist, Type::kList, unpack_ziplist},
-    {kStreamOfRedis5, Type::kStream},
-    {16, Type::kHash, unpack_listpack},
-    {17, Type::kSortedSet, unpack_listpack},
-    {kQuicklist2, Type::kList, unpack_listpack},
-    {kStreamOfRedis7, Type::kStream},
-    {20, Type::kSet, unpack_listpack},
-    {kStreamOfRedis72, Type::kStream},
-    {kHashWithExpiringFields, Type::kExpiringHash},
-    {23, Type::kExpiringHash, unpack_listpack},
-    {24, Type::kExpiringHash},
-    {25, Type::kExpiringHash, unpack_listpack},
-    {kStreamOfRedis86, Type::kStream},
-    {kStreamOfRedis88, Type::kStream},
+    {1, RecordType::kList},
+    {2, RecordType::kSet},
+    {kSortedSetWithTextScores, RecordType::kSortedSet},
+    {4, RecordType::kHash},
+    {kSortedSetWithBinaryScores, RecordType::kSortedSet},
+    {9, RecordType::kHash, unpack_zipmap},
+    {10, RecordType::kList, unpack_ziplist},
+    {11, RecordType::kSet, unpack_intset},
+    {12, RecordType::kSortedSet, unpack_ziplist},
+    {13, RecordType::kHash, unpack_ziplist},
+    {kRdbTypeQuicklist, RecordType::kList, unpack_ziplist},
+    {kStreamOfRedis5, RecordType::kStream},
+    {16, RecordType::kHash, unpack_listpack},
+    {17, RecordType::kSortedSet, unpack_listpack},
+    {kRdbTypeQuicklist2, RecordType::kList, unpack_listpack},
+    {kStreamOfRedis7, RecordType::kStream},
+    {20, RecordType::kSet, unpack_listpack},
+    {kStreamOfRedis72, RecordType::kStream},
+    {kHashWithExpiringFields, RecordType::kExpiringHash},
+    {23, RecordType::kExpiringHash, unpack_listpack},
+    {24, RecordType::kExpiringHash},
+    {25, RecordType::kExpiringHash, unpack_listpack},
+    {kStreamOfRedis86, RecordType::kStream},
+    {kStreamOfRedis88, RecordType::kStream},
 });
 
 // Reads the elements of an RDB collection or stream, one at a time.
@@ -548,71 +551,73 @@ class RdbElementReader {
   // format version.
   RdbElementReader(RdbInput& input, std::uint8_t type, std::uint64_t version)
       : input_(input),
-        encoding_(find(type).value_or(RdbEncoding{type, Type::kString})),
-        is_valkey_(version >= kFirstValkeyVersion) {
-    if (encoding_.type == Type::kStream) {
-      stream_.emplace(input, type);
+        encoding_(find_encoding(type).value_or(RdbEncoding{type, RecordType::kString})),
+        is_valkey_(version >= kFirstValkeyRdbVersion) {
+    if (encoding_.type == RecordType::kStream) {
+      stream_reader_.emplace(input, type);
       return;
     }
     if (type >= kFirstTypeWithBaseTime) expiry_base_ms_ = input_.read_little_endian(8);
-    const bool has_count = encoding_.unpack == nullptr || type == kQuicklist || type == kQuicklist2;
+    const bool has_count =
+        encoding_.unpack == nullptr || type == kRdbTypeQuicklist || type == kRdbTypeQuicklist2;
     items_left_ = has_count ? input_.read_length() : 1;
   }
 
   // Returns the collection type for an RDB type byte, or nullopt for strings and unknown types.
-  [[nodiscard]] static std::optional<Type> type_of(std::uint8_t number, std::uint64_t version) {
-    if (version >= kFirstValkeyVersion && number > kLastTypeSharedWithValkey &&
+  [[nodiscard]] static std::optional<RecordType> collection_type_of(std::uint8_t number,
+                                                                    std::uint64_t version) {
+    if (version >= kFirstValkeyRdbVersion && number > kLastTypeSharedWithValkey &&
         number != kHashWithExpiringFields)
       return std::nullopt;
-    const std::optional<RdbEncoding> encoding = find(number);
+    const std::optional<RdbEncoding> encoding = find_encoding(number);
     return encoding ? std::optional(encoding->type) : std::nullopt;
   }
 
-  [[nodiscard]] Type type() const { return encoding_.type; }
+  [[nodiscard]] RecordType type() const { return encoding_.type; }
 
   // Reads the next element. Its views are valid until next() is called again. Returns false at the
   // end of the value or after an error.
   [[nodiscard]] bool next(Element& element) {
-    if (stream_) {
-      if (!stream_->next(name_)) return false;
-      element = {name_};
+    if (stream_reader_) {
+      if (!stream_reader_->next(element_name_)) return false;
+      element = {element_name_};
       element.is_stream_part = true;
       return true;
     }
-    const bool has_time = type() == Type::kExpiringHash;
+    const bool has_time = type() == RecordType::kExpiringHash;
     const bool is_time_first = has_time && encoding_.unpack == nullptr && !is_valkey_;
     const std::uint64_t after_base_ms = is_time_first && items_left_ > 0 ? input_.read_length() : 0;
-    if (!next_string(name_)) return false;
-    element = {name_};
+    if (!next_string(element_name_)) return false;
+    element = {element_name_};
     if (is_hash(type())) {
-      if (!next_string(value_)) fail();
+      if (!next_string(value_)) report_corruption();
       element.value = value_;
     }
     if (after_base_ms != 0) element.expires_at_ms = expiry_base_ms_ + after_base_ms - 1;
     if (has_time && !is_time_first) element.expires_at_ms = read_field_expiry_ms();
-    if (type() == Type::kSortedSet) element.score = next_score();
-    if (std::isnan(element.score)) fail();
+    if (type() == RecordType::kSortedSet) element.score = next_score();
+    if (std::isnan(element.score)) report_corruption();
     return input_.is_valid();
   }
 
   // Encodes the next batch of elements into `value`, in the format of Record::value. Returns false
   // after an error, or if this batch is the last one. The last batch may be empty.
-  [[nodiscard]] bool next_record(std::string& value) {
+  [[nodiscard]] bool next_record_value(std::string& value) {
     value.clear();
-    append_elements_header(count_, 0, value);
-    for (Element element; value.size() < kTargetRecordSizeBytes; ++count_) {
+    append_elements_header(elements_read_, 0, value);
+    for (Element element; value.size() < kTargetRecordSizeBytes; ++elements_read_) {
       if (!next(element)) return false;
       append_element(type(), element, value);
     }
     return true;
   }
 
-  // Returns how many elements next_record() has read so far.
-  [[nodiscard]] std::uint64_t count() const { return count_; }
+  // Returns how many elements next_record_value() has read so far.
+  [[nodiscard]] std::uint64_t elements_read() const { return elements_read_; }
 
  private:
-  [[nodiscard]] static std::optional<RdbEncoding> find(std::uint8_t number) {
-    const auto found = std::ranges::find(kRdbEncodings, number, &RdbEncoding::number);
+  [[nodiscard]] static std::optional<RdbEncoding> find_encoding(std::uint8_t number) {
+    const auto found = std::ranges::find(kRdbEncodings, number, &RdbEncoding::type_byte);
     return found == kRdbEncodings.end() ? std::nullopt : std::optional(*found);
   }
   // Reads the collection's next string into `out`. Returns false at the end or after an error.
@@ -624,13 +629,13 @@ class RdbElementReader {
       }
       if (items_left_ == 0) return false;
       if (encoding_.unpack == nullptr) {
-        const bool is_field = is_hash(type()) && &out == &name_;
+        const bool is_field = is_hash(type()) && &out == &element_name_;
         if (!is_field) --items_left_;  // a field and its value are one element
         input_.read_string(out);
         return input_.is_valid();
       }
       --items_left_;
-      unpack_next();
+      unpack_next_container();
     }
     return false;
   }
@@ -642,47 +647,47 @@ class RdbElementReader {
     }
     std::string text;
     const auto ms = next_string(text) ? parse_number<std::uint64_t>(text) : std::nullopt;
-    if (!ms) fail();
+    if (!ms) report_corruption();
     return ms.value_or(0);
   }
 
   [[nodiscard]] double next_score() {
-    if (encoding_.number == kSortedSetWithBinaryScores)
+    if (encoding_.type_byte == kSortedSetWithBinaryScores)
       return std::bit_cast<double>(input_.read_little_endian(8));
-    if (encoding_.number == kSortedSetWithTextScores) {
-      constexpr std::uint8_t kNan = 253;
-      constexpr std::uint8_t kInfinity = 254;
+    if (encoding_.type_byte == kSortedSetWithTextScores) {
+      constexpr std::uint8_t kNanMarker = 253;
+      constexpr std::uint8_t kInfinityMarker = 254;
       const std::uint8_t size_bytes = input_.read_byte();
-      if (size_bytes == kNan) fail();
-      if (size_bytes >= kInfinity) {
+      if (size_bytes == kNanMarker) report_corruption();
+      if (size_bytes >= kInfinityMarker) {
         const double infinity = std::numeric_limits<double>::infinity();
-        return size_bytes == kInfinity ? infinity : -infinity;
+        return size_bytes == kInfinityMarker ? infinity : -infinity;
       }
       value_.clear();
       input_.read_bytes(size_bytes, value_);
     } else if (!next_string(value_)) {
-      fail();
+      report_corruption();
     }
     double score = 0;
     const char* const end = value_.data() + value_.size();
     const auto [stopped, error] = read_double(value_, score);
-    if (error != std::errc() || stopped != end) fail();
+    if (error != std::errc() || stopped != end) report_corruption();
     return score;
   }
 
   // Reads the next packed string, such as a listpack, and puts its elements into `unpacked_elements_`.
-  void unpack_next() {
+  void unpack_next_container() {
     unpacked_index_ = 0;
     unpacked_elements_.clear();
     constexpr std::uint64_t kPlainQuicklistNode = 1;
     const bool is_single =
-        encoding_.number == kQuicklist2 && input_.read_length() == kPlainQuicklistNode;
+        encoding_.type_byte == kRdbTypeQuicklist2 && input_.read_length() == kPlainQuicklistNode;
     input_.read_string(value_);
     if (is_single) return unpacked_elements_.push_back(value_);
-    if (!input_.unpack(encoding_.unpack, value_, unpacked_elements_)) fail();
+    if (!input_.unpack_elements(encoding_.unpack, value_, unpacked_elements_)) report_corruption();
   }
 
-  void fail() { input_.fail_damaged("a value can't be read"); }
+  void report_corruption() { input_.report_corruption("a value can't be read"); }
 
   RdbInput& input_;
   const RdbEncoding encoding_;
@@ -692,14 +697,14 @@ class RdbElementReader {
   // Number of items still to be read from `input_`. An item is one element, or a container of
   // elements such as a listpack.
   std::uint64_t items_left_ = 0;
-  // The number of elements that next_record() has returned so far.
-  std::uint64_t count_ = 0;
+  // The number of elements that next_record_value() has returned so far.
+  std::uint64_t elements_read_ = 0;
   // The decoded elements of the current listpack, ziplist, intset or zipmap
   std::vector<std::string> unpacked_elements_;
   std::size_t unpacked_index_ = 0;
-  std::string name_;
+  std::string element_name_;
   std::string value_;
-  std::optional<RdbStreamReader> stream_;
+  std::optional<RdbStreamReader> stream_reader_;
 };
 
 // Returns the RDB format version of a DUMP payload (kv/dumps.hpp), or 0 if it is too short.
@@ -709,30 +714,30 @@ class RdbElementReader {
 
 // Returns `key` quoted, escaped and shortened, for error messages.
 [[nodiscard]] inline std::string quoted_key(std::string_view key) {
-  constexpr std::size_t kShownBytes = 60;
+  constexpr std::size_t kMaxShownBytes = 60;
   std::string text;
-  append_c_string(text, key.substr(0, kShownBytes));
-  return key.size() > kShownBytes ? text.insert(text.size() - 1, "...") : text;
+  append_quoted_string(text, key.substr(0, kMaxShownBytes));
+  return key.size() > kMaxShownBytes ? text.insert(text.size() - 1, "...") : text;
 }
 
 // Counts, by type, the keys that an import skips because Seshat does not support their type.
 class UnsupportedTypes {
  public:
   void add(std::string_view type, std::string_view key) {
-    const auto found = types_.find(type);
-    if (found == types_.end()) {
-      types_.emplace(type, KeySummary{1, quoted_key(key)});
+    const auto found = skipped_by_type_.find(type);
+    if (found == skipped_by_type_.end()) {
+      skipped_by_type_.emplace(type, SkippedKeys{1, quoted_key(key)});
     } else {
       ++found->second.count;
     }
   }
 
-  [[nodiscard]] bool empty() const { return types_.empty(); }
+  [[nodiscard]] bool empty() const { return skipped_by_type_.empty(); }
 
   // Returns a summary for users: each type with its number of keys and an example key.
-  [[nodiscard]] std::string text() const {
+  [[nodiscard]] std::string summary() const {
     std::string text;
-    for (const auto& [type, keys] : types_) {
+    for (const auto& [type, keys] : skipped_by_type_) {
       if (!text.empty()) text += ", ";
       text += type + " (" + std::to_string(keys.count) + (keys.count == 1 ? " key" : " keys") +
               ", such as " + keys.example + ")";
@@ -742,11 +747,11 @@ class UnsupportedTypes {
 
  private:
   // The number of skipped keys of one type, and the name of one of them.
-  struct KeySummary {
+  struct SkippedKeys {
     std::uint64_t count = 0;
     std::string example;
   };
-  std::map<std::string, KeySummary, std::less<>> types_;
+  std::map<std::string, SkippedKeys, std::less<>> skipped_by_type_;
 };
 
 }  // namespace seshat::backup

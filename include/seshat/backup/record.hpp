@@ -6,7 +6,7 @@
 //   a backup file (backup.hpp)             a backup file
 //   a running cluster                      a running cluster, or a new data directory
 //
-//   copy(source, sink);                    sink.finish() is called only if every record arrived
+//   copy_records(source, sink);                    sink.finish() is called only if every record arrived
 //
 // Records are logical: what a client would read, not the rows that a release stores. So every later
 // release can restore them. docs/backup.md describes their bytes.
@@ -33,7 +33,7 @@
 namespace seshat::backup {
 
 // The type of a record. These numbers are stored in backups and must never change.
-enum class Type : std::uint8_t {
+enum class RecordType : std::uint8_t {
   kString = 1,
   kHash = 2,
   kList = 3,
@@ -45,38 +45,39 @@ enum class Type : std::uint8_t {
   kUser = 9,          // an ACL user: the key is the name, and the value has one rule per line
 };
 
-[[nodiscard]] constexpr bool is_hash(Type type) {
-  return type == Type::kHash || type == Type::kExpiringHash;
+[[nodiscard]] constexpr bool is_hash(RecordType type) {
+  return type == RecordType::kHash || type == RecordType::kExpiringHash;
 }
 
 // Returns whether records of this type hold a Redis key, rather than a function library or an ACL
 // user.
-[[nodiscard]] constexpr bool is_key(Type type) {
-  return type != Type::kLibrary && type != Type::kUser;
+[[nodiscard]] constexpr bool is_redis_key(RecordType type) {
+  return type != RecordType::kLibrary && type != RecordType::kUser;
 }
 // Returns whether values of `type` consist of elements. Streams count as collections.
-[[nodiscard]] constexpr bool is_collection(Type type) {
-  return type != Type::kString && is_key(type);
+[[nodiscard]] constexpr bool is_collection(RecordType type) {
+  return type != RecordType::kString && is_redis_key(type);
 }
 
-inline constexpr std::uint32_t kDatabases = 1024;  // maximum number of databases in a cluster
+inline constexpr std::uint32_t kMaxDatabaseCount =
+    1024;  // maximum number of databases in a cluster
 
 // One item of a backup: a key, a chunk of a large collection, a function library or an ACL user. It
 // does not own its bytes; see Source::next() and take_record() for their lifetime.
 struct Record {
   std::uint32_t database = 0;
-  Type type = Type::kString;
+  RecordType type = RecordType::kString;
   std::string_view key;
   // A string's bytes, or a collection's encoded elements (see ElementReader).
   std::string_view value;
   std::optional<std::uint64_t> expires_at_ms = {};  // Unix time
 
   // Returns whether this record continues a collection that began in an earlier record.
-  [[nodiscard]] bool continues() const {
+  [[nodiscard]] bool is_continuation() const {
     return is_collection(type) && !value.empty() && value.front() != '\0';
   }
   // Returns whether this is the first or only record of a Redis key.
-  [[nodiscard]] bool begins_key() const { return is_key(type) && !continues(); }
+  [[nodiscard]] bool is_first_of_key() const { return is_redis_key(type) && !is_continuation(); }
   friend bool operator==(const Record&, const Record&) = default;
 };
 
@@ -91,7 +92,7 @@ struct ShardPosition {
 };
 
 // The metadata of a backup: where and when it was taken. Unknown values are 0 or empty.
-struct Info {
+struct BackupInfo {
   std::string cluster_id = {};
   std::uint64_t index = 0;  // index of the last log entry that the backup includes
   std::uint64_t term = 0;
@@ -104,44 +105,44 @@ struct Info {
   // (backup/sql_file.hpp).
   bool has_sql_file = false;
   // Whether database 0 is kept in one shard although the cluster has several shards.
-  bool keeps_database_0 = false;
+  bool is_database_0_unsharded = false;
   // Whether any database with a number above 15 has keys.
   bool has_databases_above_15 = false;
 
-  friend bool operator==(const Info&, const Info&) = default;
+  friend bool operator==(const BackupInfo&, const BackupInfo&) = default;
 };
 
 // A producer of backup records, such as a backup file or a running cluster.
-class Source {
+class RecordSource {
  public:
-  virtual ~Source() = default;
-  [[nodiscard]] virtual const Info& info() const = 0;
+  virtual ~RecordSource() = default;
+  [[nodiscard]] virtual const BackupInfo& info() const = 0;
   // Reads the next record. Its views are valid until next() is called again. Returns false after
   // the last record. After an error, the records read so far are not a complete backup.
   [[nodiscard]] virtual Result<bool> next(Record& record) = 0;
   // Makes next() skip keys of types that Seshat does not support. By default, such keys make next()
   // return an error at the end of the input.
-  void skip_unsupported() { skips_unsupported_ = true; }
+  void skip_unsupported_types() { skips_unsupported_types_ = true; }
   // Describes the keys of unsupported types seen so far, for users. Returns "" if there are none.
-  [[nodiscard]] virtual std::string unsupported() const { return {}; }
+  [[nodiscard]] virtual std::string describe_unsupported_keys() const { return {}; }
 
  protected:
   // Returns what next() must return after the last record. This is false, or an error if the source
   // has values of unsupported types and may not skip them.
-  [[nodiscard]] Result<bool> end() const {
-    if (skips_unsupported_ || unsupported().empty()) return false;
-    return Error{"there are types of values that seshat lacks: " + unsupported() +
+  [[nodiscard]] Result<bool> end_of_input_result() const {
+    if (skips_unsupported_types_ || describe_unsupported_keys().empty()) return false;
+    return Error{"there are types of values that seshat lacks: " + describe_unsupported_keys() +
                  "; --skip-unsupported leaves these keys out"};
   }
 
  private:
-  bool skips_unsupported_ = false;
+  bool skips_unsupported_types_ = false;
 };
 
 // A consumer of backup records, such as a backup file or a new data directory.
-class Sink {
+class RecordSink {
  public:
-  virtual ~Sink() = default;
+  virtual ~RecordSink() = default;
   [[nodiscard]] virtual Result<void> add(const Record& record) = 0;
   // Completes the output, which makes a file or data directory valid and durable. Call it after the
   // last record.
@@ -150,15 +151,16 @@ class Sink {
 
 // Copies all records from `source` to `sink`, finishes the sink, and returns the number of keys.
 // `on_record` is called after each record, with the number of keys so far.
-[[nodiscard]] inline Result<std::uint64_t> copy(
-    Source& source, Sink& sink, const std::function<void(std::uint64_t)>& on_record = nullptr) {
+[[nodiscard]] inline Result<std::uint64_t> copy_records(
+    RecordSource& source, RecordSink& sink,
+    const std::function<void(std::uint64_t)>& on_record = nullptr) {
   std::uint64_t count = 0;
   for (Record record;;) {
     const Result<bool> more = source.next(record);
     if (!more) return more.error();
     if (!*more) break;
     if (Result<void> added = sink.add(record); !added) return added.error();
-    if (record.begins_key()) ++count;
+    if (record.is_first_of_key()) ++count;
     if (on_record) on_record(count);
   }
   if (Result<void> finished = sink.finish(); !finished) return finished.error();
@@ -207,13 +209,14 @@ inline std::size_t varint_size(std::uint64_t number) {
 
 // Parses the bytes of a record that follow its size prefix. `body` must not be empty.
 inline ParseStatus parse_record(std::string_view body, Record& record) {
-  record.type = static_cast<Type>(body.front());
-  if (record.type < Type::kString || record.type > Type::kUser) return ParseStatus::kUnknownType;
+  record.type = static_cast<RecordType>(body.front());
+  if (record.type < RecordType::kString || record.type > RecordType::kUser)
+    return ParseStatus::kUnknownType;
   body.remove_prefix(1);
   const auto database = take_varint(body);
   const auto expires_at_ms = take_varint(body);
   const auto key_size = take_varint(body);
-  if (!database || *database >= kDatabases || !expires_at_ms) return ParseStatus::kDamaged;
+  if (!database || *database >= kMaxDatabaseCount || !expires_at_ms) return ParseStatus::kDamaged;
   if (!key_size || *key_size > body.size()) return ParseStatus::kDamaged;
   record.database = static_cast<std::uint32_t>(*database);
   record.expires_at_ms = *expires_at_ms == 0 ? std::nullopt : expires_at_ms;
@@ -321,9 +324,9 @@ using StreamPart = std::vector<std::string_view>;
 
 // Parses a serialized StreamPart, whose views point into `bytes`. Returns nullopt if it is damaged.
 [[nodiscard]] inline std::optional<StreamPart> parse_stream_part(std::string_view bytes) {
-  constexpr std::size_t kMinWords = 4;
+  constexpr std::size_t kMinArguments = 4;
   const auto count = take_varint(bytes);
-  if (!count || *count < kMinWords || *count > bytes.size()) return std::nullopt;
+  if (!count || *count < kMinArguments || *count > bytes.size()) return std::nullopt;
   StreamPart part;
   part.reserve(*count);
   for (std::uint64_t i = 0; i < *count; ++i) {
@@ -343,7 +346,7 @@ struct EntryId {
   friend auto operator<=>(const EntryId&, const EntryId&) = default;
 };
 
-[[nodiscard]] inline std::string text_of(const EntryId& id) {
+[[nodiscard]] inline std::string format_entry_id(const EntryId& id) {
   return std::to_string(id.time_ms) + "-" + std::to_string(id.sequence);
 }
 
@@ -370,7 +373,7 @@ struct Element {
   std::uint64_t expires_at_ms = 0;  // expiry time of a hash field; 0: never
 
   // Returns the size of the longest argument that a client would send to create this element.
-  [[nodiscard]] std::size_t longest_bytes() const {
+  [[nodiscard]] std::size_t longest_argument_bytes() const {
     if (!is_stream_part) return std::max(name.size(), value.size());
     std::size_t longest_bytes = 0;
     for (const std::string_view word : parse_stream_part(name).value_or(StreamPart())) {
@@ -388,11 +391,11 @@ inline void append_elements_header(std::uint64_t before, std::uint64_t total, st
   append_varint(total, out);
 }
 
-inline void append_element(Type type, const Element& element, std::string& out) {
+inline void append_element(RecordType type, const Element& element, std::string& out) {
   append_length_prefixed(element.name, out);
   if (is_hash(type)) append_length_prefixed(element.value, out);
-  if (type == Type::kExpiringHash) append_varint(element.expires_at_ms, out);
-  if (type != Type::kSortedSet) return;
+  if (type == RecordType::kExpiringHash) append_varint(element.expires_at_ms, out);
+  if (type != RecordType::kSortedSet) return;
   append_little_endian(out, std::bit_cast<std::uint64_t>(element.score), sizeof(double));
 }
 
@@ -400,46 +403,46 @@ inline void append_element(Type type, const Element& element, std::string& out) 
 // is_damaged().
 class Unpacker {
  public:
-  // Reads from `packed`. Calls of take() beyond `max_takes` fail, which bounds the work.
+  // Reads from `packed`. Calls of read_bytes() beyond `max_takes` fail, which bounds the work.
   explicit Unpacker(std::string_view packed, std::uint64_t max_takes = ~std::uint64_t{0})
-      : unread_bytes_(packed), max_takes_(max_takes) {}
-  // Returns how often take() was called, as a measure of work.
-  [[nodiscard]] std::uint64_t take_count() const { return take_count_; }
+      : unread_bytes_(packed), max_reads_(max_takes) {}
+  // Returns how often read_bytes() was called, as a measure of work.
+  [[nodiscard]] std::uint64_t read_count() const { return read_count_; }
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }
   [[nodiscard]] bool is_at_end() const { return unread_bytes_.empty(); }
-  void fail() { is_damaged_ = true; }
+  void mark_damaged() { is_damaged_ = true; }
 
   // Consumes and returns the next `size` bytes. On failure, returns "" and marks the input as
   // damaged.
-  [[nodiscard]] std::string_view take(std::uint64_t size) {
-    is_damaged_ = is_damaged_ || size > unread_bytes_.size() || ++take_count_ > max_takes_;
+  [[nodiscard]] std::string_view read_bytes(std::uint64_t size) {
+    is_damaged_ = is_damaged_ || size > unread_bytes_.size() || ++read_count_ > max_reads_;
     if (is_damaged_) return {};
     const std::string_view bytes = unread_bytes_.substr(0, size);
     unread_bytes_.remove_prefix(size);
     return bytes;
   }
   // Reads one byte. Returns 0 at the end of the input.
-  [[nodiscard]] std::uint8_t byte() {
-    const std::string_view byte = take(1);
+  [[nodiscard]] std::uint8_t read_byte() {
+    const std::string_view byte = read_bytes(1);
     return byte.empty() ? std::uint8_t{0} : static_cast<std::uint8_t>(byte.front());
   }
-  [[nodiscard]] std::uint64_t varint() {
+  [[nodiscard]] std::uint64_t read_varint() {
     const auto number = take_varint(unread_bytes_);
     is_damaged_ = is_damaged_ || !number;
     return number.value_or(0);
   }
   // Reads a signed little-endian integer, and returns it as decimal text.
-  [[nodiscard]] std::string integer(std::size_t size_bytes) {
+  [[nodiscard]] std::string read_integer_as_text(std::size_t size_bytes) {
     const std::size_t unused_bits = 64 - 8 * size_bytes;
-    const std::uint64_t bits = read_little_endian(take(size_bytes)) << unused_bits;
+    const std::uint64_t bits = read_little_endian(read_bytes(size_bytes)) << unused_bits;
     return std::to_string(static_cast<std::int64_t>(bits) >> unused_bits);
   }
 
  private:
   std::string_view unread_bytes_;
   // The maximum number of reads from the input. Input that needs more reads counts as damaged.
-  std::uint64_t max_takes_;
-  std::uint64_t take_count_ = 0;
+  std::uint64_t max_reads_;
+  std::uint64_t read_count_ = 0;
   bool is_damaged_ = false;
 };
 
@@ -449,33 +452,33 @@ class ElementReader {
   explicit ElementReader(const Record& record)
       : type_(record.type),
         in_(record.value),
-        elements_before_(in_.varint()),
-        total_elements_(in_.varint()) {}
+        first_element_index_(in_.read_varint()),
+        total_elements_(in_.read_varint()) {}
 
   // Returns how many elements of the collection were in earlier records.
-  [[nodiscard]] std::uint64_t before() const { return elements_before_; }
-  [[nodiscard]] std::uint64_t total() const { return total_elements_; }
+  [[nodiscard]] std::uint64_t first_element_index() const { return first_element_index_; }
+  [[nodiscard]] std::uint64_t total_elements() const { return total_elements_; }
   [[nodiscard]] bool is_damaged() const { return in_.is_damaged(); }
 
   // Reads the next element, whose views point into the record. Returns false at the end, or if the
   // record is damaged.
   [[nodiscard]] bool next(Element& element) {
     if (in_.is_at_end() || is_damaged()) return false;
-    element = {in_.take(in_.varint())};
-    element.is_stream_part = type_ == Type::kStream;
-    if (is_hash(type_)) element.value = in_.take(in_.varint());
-    if (type_ == Type::kExpiringHash) element.expires_at_ms = in_.varint();
-    if (type_ == Type::kSortedSet) {
-      element.score = std::bit_cast<double>(read_little_endian(in_.take(sizeof(double))));
+    element = {in_.read_bytes(in_.read_varint())};
+    element.is_stream_part = type_ == RecordType::kStream;
+    if (is_hash(type_)) element.value = in_.read_bytes(in_.read_varint());
+    if (type_ == RecordType::kExpiringHash) element.expires_at_ms = in_.read_varint();
+    if (type_ == RecordType::kSortedSet) {
+      element.score = std::bit_cast<double>(read_little_endian(in_.read_bytes(sizeof(double))));
     }
     return !is_damaged();
   }
 
  private:
-  Type type_;
+  RecordType type_;
   Unpacker in_;
   // The number of the collection's elements that were in earlier records.
-  std::uint64_t elements_before_;
+  std::uint64_t first_element_index_;
   std::uint64_t total_elements_;
 };
 
@@ -495,14 +498,14 @@ struct RecordStats {
 };
 
 inline void add_to_record_stats(const Record& record, RecordStats& contents) {
-  if (record.type == Type::kUser) {
+  if (record.type == RecordType::kUser) {
     ++contents.user_count;
     return;
   }
-  if (record.type == Type::kStream)
+  if (record.type == RecordType::kStream)
     contents.longest_stream_record_bytes =
         std::max(contents.longest_stream_record_bytes, record.value.size());
-  if (record.type == Type::kLibrary) {
+  if (record.type == RecordType::kLibrary) {
     contents.longest_library_bytes = std::max(contents.longest_library_bytes, record.value.size());
     return;
   }
@@ -513,18 +516,18 @@ inline void add_to_record_stats(const Record& record, RecordStats& contents) {
     ElementReader elements(record);
     longest_bytes = 0;
     for (Element element; elements.next(element);) {
-      longest_bytes = std::max(longest_bytes, element.longest_bytes());
+      longest_bytes = std::max(longest_bytes, element.longest_argument_bytes());
     }
   }
   contents.longest_value_bytes = std::max(contents.longest_value_bytes, longest_bytes);
-  if (record.begins_key()) ++contents.key_count;
+  if (record.is_first_of_key()) ++contents.key_count;
 }
 
-// Reads all records and returns their statistics. Use it to validate a source before copy(),
+// Reads all records and returns their statistics. Use it to validate a source before copy_records(),
 // because a source may report damage only at its end. `on_record` is called after each record, with
 // the number of keys so far.
 [[nodiscard]] inline Result<RecordStats> collect_record_stats(
-    Source& source, const std::function<void(std::uint64_t)>& on_record = nullptr) {
+    RecordSource& source, const std::function<void(std::uint64_t)>& on_record = nullptr) {
   RecordStats contents;
   for (Record record;;) {
     const Result<bool> more = source.next(record);

@@ -30,13 +30,14 @@ inline constexpr std::string_view kSqlSuffix = ".sql.tar";
 // that finds this file creates its SQL database from it.
 inline constexpr std::string_view kRestoredSqlFile = "restored.tar";
 // Name of the last file in the tar archive of an SQL backup. That file holds the checksum.
-inline constexpr std::string_view kSqlTrailerName = "seshat-backup";
+inline constexpr std::string_view kSqlTrailerFileName = "seshat-backup";
 // Name of the first file in the tar archive of an SQL backup. That file names the folder of the WAL
 // archive that the backup belongs to, and the WAL position at which the backup begins.
 inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
 
 // Returns one file of a tar archive, in the ustar format. `name` must be shorter than 100 bytes.
-[[nodiscard]] inline std::string tar_member(std::string_view name, std::string_view contents) {
+[[nodiscard]] inline std::string encode_tar_member(std::string_view name,
+                                                   std::string_view contents) {
   constexpr std::size_t kBlockBytes = 512;
   std::string member(kBlockBytes, '\0');
   const auto put_octal = [&](std::size_t at, std::size_t digits, std::uint64_t number) {
@@ -61,21 +62,22 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
 
 // Returns the fixed-size trailer of an SQL backup file. It has the file's checksum, and the time of
 // the key-value backup (`keys`) that the file belongs to.
-[[nodiscard]] inline std::string sql_file_trailer(const Info& keys, std::uint32_t checksum) {
+[[nodiscard]] inline std::string sql_file_trailer(const BackupInfo& keys, std::uint32_t checksum) {
   const std::string text = "keys taken at " + std::to_string(keys.taken_at_ms) + " ms, crc32c " +
                            std::to_string(checksum) + "\n";
-  return tar_member(kSqlTrailerName, text) + std::string(1024, '\0');
+  return encode_tar_member(kSqlTrailerFileName, text) + std::string(1024, '\0');
 }
 
 // Reads a whole SQL backup file, and passes its bytes to `write`. Returns an error if the file is
 // damaged, or does not belong to the key-value backup that `keys` describes.
 [[nodiscard]] inline Result<void> read_sql_file(
-    InputFile& file, const Info& keys, const std::function<Result<void>(std::string_view)>& write) {
+    InputFile& file, const BackupInfo& keys,
+    const std::function<Result<void>(std::string_view)>& write) {
   const std::size_t trailer_bytes = sql_file_trailer(keys, 0).size();
   std::uint32_t checksum = 0;
   std::string bytes;
   for (bool is_trailer = false; !is_trailer;) {
-    const std::uint64_t left_bytes = file.size_bytes() - file.read_bytes();
+    const std::uint64_t left_bytes = file.size_bytes() - file.bytes_read();
     is_trailer = left_bytes <= trailer_bytes;
     bytes.resize(is_trailer ? left_bytes
                             : std::min<std::uint64_t>(left_bytes - trailer_bytes, 1 << 20));

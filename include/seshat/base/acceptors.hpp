@@ -6,7 +6,7 @@
 // For ports whose connections are served without asio: by gRPC, or by threads of their own.
 //
 // Bounds:  while there is no room, or no free file descriptor, connections wait in the kernel's queue.
-// Threads: callbacks and handlers on context() run on its own thread. The owner makes all calls.
+// Threads: callbacks and handlers on io_context() run on its own thread. The owner makes all calls.
 // Needs:   asio; POSIX.
 #ifndef SESHAT_BASE_ACCEPTORS_HPP
 #define SESHAT_BASE_ACCEPTORS_HPP
@@ -81,10 +81,10 @@ class Acceptors {
     if (thread_.joinable()) thread_.join();
     listeners_.clear();
   }
-  [[nodiscard]] asio::io_context& context() { return io_; }
+  [[nodiscard]] asio::io_context& io_context() { return io_; }
 
   // Converts the local_endpoint() or remote_endpoint() of a TCP socket to a TCP endpoint.
-  [[nodiscard]] static asio::ip::tcp::endpoint as_tcp(const Protocol::endpoint& any) {
+  [[nodiscard]] static asio::ip::tcp::endpoint to_tcp_endpoint(const Protocol::endpoint& any) {
     asio::ip::tcp::endpoint tcp;
     if (any.size() <= tcp.capacity()) std::memcpy(tcp.data(), any.data(), any.size());
     return tcp;
@@ -129,7 +129,7 @@ inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, cons
     error = listen(tried.emplace_back(found.endpoint()), on_accept);
     if (error == asio::error::address_in_use) return Error{error.message()};
     if (error || number != 0) continue;
-    number = as_tcp(listeners_.back().acceptor.local_endpoint(error)).port();
+    number = to_tcp_endpoint(listeners_.back().acceptor.local_endpoint(error)).port();
   }
   if (number == 0) return Error{error.message()};
   return number;

@@ -2,8 +2,8 @@
 // seshat/base/budget.hpp - Budget: what one command or log entry may read, keep and reply.
 //
 //                 who counts                           beyond the budget
-//   read          LimitedMap, seshat::ReadCall         it runs on another thread, or is refused
-//   log entry     LimitedBatch, seshat::Keyspace       it changes nothing, on every replica
+//   read          BudgetedMap, seshat::ReadCall         it runs on another thread, or is refused
+//   log entry     BudgetedBatch, seshat::Keyspace       it changes nothing, on every replica
 //
 // Beyond it, lookups return kNotInMemory.
 //
@@ -29,16 +29,16 @@ namespace seshat {
 
 // Fixed cost of one row lookup. Storing, sorting or finding one element costs the same. Costs are
 // measured in bytes: one unit is the time to read one byte, about a nanosecond.
-inline constexpr std::uint64_t kLookupCostBytes = 256;
+inline constexpr std::uint64_t kWorkPerLookup = 256;
 // Returns the cost of reading a row that the current log entry has not changed. Such a read may go
 // to RocksDB. A missing row costs more, because RocksDB searches all its tables.
-[[nodiscard]] constexpr std::uint64_t cost_of_first_read(Lookup lookup) {
+[[nodiscard]] constexpr std::uint64_t unchanged_row_read_cost(Lookup lookup) {
   return lookup == Lookup::kFound ? 2500 : 6000;
 }
 // Fixed cost charged when a log entry writes a row for the first time, or erases a row.
-inline constexpr std::uint64_t kFirstChangeCostBytes = 1000;
+inline constexpr std::uint64_t kWorkPerChangedRow = 1000;
 // Cost of one simple Lua instruction, called a step. Limits for scripts are given in steps.
-inline constexpr std::uint64_t kWorkPerStep = 4;
+inline constexpr std::uint64_t kWorkPerLuaInstruction = 4;
 
 // The limits on memory and CPU work for one command or log entry.
 struct Budget {
@@ -48,10 +48,10 @@ struct Budget {
   // rows that a log entry changes.
   std::uint64_t memory_bytes = 256U << 20;
   // Work limit, in bytes read. Other work counts as the bytes that could be read in the same time.
-  std::uint64_t work_bytes = kUnlimited;
+  std::uint64_t work_units = kUnlimited;
   // Whether the calling thread may spend only about a millisecond. A command that would take longer
   // fails, and is retried on another thread.
-  bool is_urgent = false;
+  bool must_finish_quickly = false;
   // Memory charged for each changed row, in addition to its key and value. If this is 0, keys are
   // not charged either, only values.
   std::uint64_t change_overhead_bytes = 0;
@@ -60,25 +60,26 @@ struct Budget {
 // A wrapper around `Rows` (OrderedMap or Batch) that charges each lookup to a budget. Lookups fail
 // once the budget is exceeded.
 template <class Rows>
-class LimitedRows : public Rows {
+class BudgetedRows : public Rows {
  public:
-  LimitedRows(Rows& rows, const Budget& budget) : rows_(rows), budget_(budget) {}
+  BudgetedRows(Rows& rows, const Budget& budget) : rows_(rows), budget_(budget) {}
 
   [[nodiscard]] const Budget& budget() const { return budget_; }
   // Returns whether the budget was exceeded.
-  [[nodiscard]] bool is_exceeded() const { return is_exceeded_; }
-  [[nodiscard]] std::uint64_t work_bytes() const { return work_bytes_; }
+  [[nodiscard]] bool is_over_budget() const { return is_over_budget_; }
+  [[nodiscard]] std::uint64_t used_work_units() const { return used_work_units_; }
 
-  [[nodiscard]] std::uint64_t work_left_bytes() const {
-    return budget_.work_bytes - std::min(work_bytes_, budget_.work_bytes);
+  [[nodiscard]] std::uint64_t remaining_work_units() const {
+    return budget_.work_units - std::min(used_work_units_, budget_.work_units);
   }
 
   // Looks up `key` and charges the budget. A value whose size exceeds the budget is still returned;
   // the next lookup fails.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const final {
-    if (!charge_work(kLookupCostBytes)) return Lookup::kNotInMemory;
+    if (!charge_work(kWorkPerLookup)) return Lookup::kNotInMemory;
     const Lookup lookup = rows_.get(key, value);
-    work_bytes_ += extra_lookup_cost(key, lookup) + (lookup == Lookup::kFound ? value.size() : 0);
+    used_work_units_ +=
+        extra_lookup_cost(key, lookup) + (lookup == Lookup::kFound ? value.size() : 0);
     return lookup;
   }
   // Charges `bytes` of work to the budget. Returns false if the budget is exceeded.
@@ -97,58 +98,58 @@ class LimitedRows : public Rows {
   }
   // Adds `bytes` to the work done. Returns false once the budget is exceeded.
   bool charge_work(std::uint64_t bytes) const {
-    work_bytes_ += bytes;
-    if (work_bytes_ > budget_.work_bytes) is_exceeded_ = true;
-    return !is_exceeded_;
+    used_work_units_ += bytes;
+    if (used_work_units_ > budget_.work_units) is_over_budget_ = true;
+    return !is_over_budget_;
   }
 
   Rows& rows_;
   Budget budget_;
-  mutable std::uint64_t work_bytes_ = 0;
-  mutable bool is_exceeded_ = false;
+  mutable std::uint64_t used_work_units_ = 0;
+  mutable bool is_over_budget_ = false;
 };
 
 // A read-only view of a map that refuses further reads once they exceed a work limit.
-class LimitedMap final : public LimitedRows<const OrderedMap> {
+class BudgetedMap final : public BudgetedRows<const OrderedMap> {
  public:
-  LimitedMap(const OrderedMap& map, std::uint64_t max_work_bytes)
-      : LimitedRows(map, {.work_bytes = max_work_bytes}) {}
+  BudgetedMap(const OrderedMap& map, std::uint64_t max_work_bytes)
+      : BudgetedRows(map, {.work_units = max_work_bytes}) {}
 
-  [[nodiscard]] Lookup get_all(std::span<const std::string> keys,
-                               const VisitRow& visit) const override {
-    const Lookup lookup = rows_.get_all(keys, [&](Lookup found, std::string_view value) {
-      const bool may_continue = charge_work(kLookupCostBytes);
-      work_bytes_ += value.size();
+  [[nodiscard]] Lookup get_many(std::span<const std::string> keys,
+                                const VisitRow& visit) const override {
+    const Lookup lookup = rows_.get_many(keys, [&](Lookup found, std::string_view value) {
+      const bool may_continue = charge_work(kWorkPerLookup);
+      used_work_units_ += value.size();
       return may_continue && visit(found, value);
     });
-    return is_exceeded_ ? Lookup::kNotInMemory : lookup;
+    return is_over_budget_ ? Lookup::kNotInMemory : lookup;
   }
-  [[nodiscard]] Lookup scan_bounded(std::string_view from, std::string_view to,
-                                    const VisitOrSkip& visit,
-                                    const OnTombstoneRun& on_tombstone_run) const override {
-    return rows_.scan_bounded(from, to, visit, on_tombstone_run);
+  [[nodiscard]] Lookup scan_with_tombstone_limit(
+      std::string_view from, std::string_view to, const VisitOrSkip& visit,
+      const OnTombstoneRun& on_tombstone_run) const override {
+    return rows_.scan_with_tombstone_limit(from, to, visit, on_tombstone_run);
   }
 };
 
 // A Batch that enforces the budget of a log entry. Only what the entry reads and changes is
 // counted, so that every replica exceeds the budget at the same point.
-class LimitedBatch final : public LimitedRows<Batch> {
+class BudgetedBatch final : public BudgetedRows<Batch> {
  public:
-  explicit LimitedBatch(Batch& batch, const Budget& budget = {Budget::kUnlimited})
-      : LimitedRows(batch, budget) {}
+  explicit BudgetedBatch(Batch& batch, const Budget& budget = {Budget::kUnlimited})
+      : BudgetedRows(batch, budget) {}
 
   // Charges memory that is needed besides the changed rows. Returns false if the budget is
   // exceeded.
-  bool count_memory(std::uint64_t bytes) {
+  bool charge_memory(std::uint64_t bytes) {
     extra_memory_bytes_ += bytes;
     return check_memory_limit();
   }
   // Charges the memory for changing the row `key`: the key and a fixed overhead, but not the value.
-  void count_change(std::string_view key) {
+  void charge_row_overhead(std::string_view key) {
     if (budget_.change_overhead_bytes != 0)
-      (void)count_memory(budget_.change_overhead_bytes + key.size());
+      (void)charge_memory(budget_.change_overhead_bytes + key.size());
   }
-  void mark_exceeded() { is_exceeded_ = true; }
+  void mark_over_budget() { is_over_budget_ = true; }
   void set_budget(const Budget& budget) { budget_ = budget; }
   // Returns the total size of the current values of all changed rows.
   [[nodiscard]] std::uint64_t changed_bytes() const { return changed_bytes_; }
@@ -156,9 +157,9 @@ class LimitedBatch final : public LimitedRows<Batch> {
   void put(std::string_view key, std::string_view value) override {
     const auto [changed, is_first] = changed_row_sizes_.try_emplace(row_hash(key));
     std::size_t& size_bytes = changed->second;
-    (void)charge_work(is_first ? kFirstChangeCostBytes + value.size()
-                               : kLookupCostBytes + value.size() / 4);
-    if (is_first) count_change(key);
+    (void)charge_work(is_first ? kWorkPerChangedRow + value.size()
+                               : kWorkPerLookup + value.size() / 4);
+    if (is_first) charge_row_overhead(key);
     changed_bytes_ += value.size();
     changed_bytes_ -= size_bytes;
     size_bytes = value.size();
@@ -172,20 +173,20 @@ class LimitedBatch final : public LimitedRows<Batch> {
       changed_bytes_ -= changed->second;
       changed_row_sizes_.erase(changed);
     }
-    (void)charge_work(kFirstChangeCostBytes);
-    count_change(key);
+    (void)charge_work(kWorkPerChangedRow);
+    charge_row_overhead(key);
     rows_.erase(key);
   }
-  void undo() override {
+  void roll_back() override {
     changed_row_sizes_.clear();
     changed_bytes_ = 0;
-    rows_.undo();
+    rows_.roll_back();
   }
 
  private:
   [[nodiscard]] std::uint64_t extra_lookup_cost(std::string_view key,
                                                 Lookup lookup) const override {
-    return changed_row_sizes_.contains(row_hash(key)) ? 0 : cost_of_first_read(lookup);
+    return changed_row_sizes_.contains(row_hash(key)) ? 0 : unchanged_row_read_cost(lookup);
   }
   // Returns the hash that identifies a row in `changed_row_sizes_`. Colliding rows count as one, so
   // the SipHash key is fixed to make all replicas agree. FNV-1a would be too weak: a client could
@@ -193,14 +194,15 @@ class LimitedBatch final : public LimitedRows<Batch> {
   [[nodiscard]] static std::uint64_t row_hash(std::string_view key) { return sip_hash(key, {}); }
   // Marks the budget as exceeded if too much memory is used. Returns false once it is exceeded.
   bool check_memory_limit() {
-    is_exceeded_ = is_exceeded_ || changed_bytes_ + extra_memory_bytes_ > budget_.memory_bytes;
-    return !is_exceeded_;
+    is_over_budget_ =
+        is_over_budget_ || changed_bytes_ + extra_memory_bytes_ > budget_.memory_bytes;
+    return !is_over_budget_;
   }
 
   // The value size of each changed row, indexed by the hash of the row's key.
   HashMap<std::uint64_t, std::size_t> changed_row_sizes_;
   std::uint64_t changed_bytes_ = 0;
-  // The memory that count_memory() has charged, in addition to the changed rows.
+  // The memory that charge_memory() has charged, in addition to the changed rows.
   std::uint64_t extra_memory_bytes_ = 0;
 };
 

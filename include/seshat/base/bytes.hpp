@@ -25,20 +25,20 @@
 namespace seshat {
 
 // Returns the 8 bytes of `number`, the lowest first. It compiles to one or two instructions.
-[[nodiscard]] constexpr std::array<char, 8> little_endian(std::uint64_t number) {
+[[nodiscard]] constexpr std::array<char, 8> to_little_endian(std::uint64_t number) {
   if constexpr (std::endian::native == std::endian::big) number = __builtin_bswap64(number);
   return std::bit_cast<std::array<char, 8>>(number);
 }
-[[nodiscard]] constexpr std::array<char, 8> big_endian(std::uint64_t number) {
-  return little_endian(__builtin_bswap64(number));
+[[nodiscard]] constexpr std::array<char, 8> to_big_endian(std::uint64_t number) {
+  return to_little_endian(__builtin_bswap64(number));
 }
 
 // Appends the lowest `size_bytes` (at most 8) bytes of `number`, least significant first.
 inline void append_little_endian(std::string& out, std::uint64_t number, std::size_t size_bytes) {
-  out.append(little_endian(number).data(), size_bytes);
+  out.append(to_little_endian(number).data(), size_bytes);
 }
 inline void append_big_endian(std::string& out, std::uint64_t number, std::size_t size_bytes) {
-  out.append(big_endian(number).data() + 8 - size_bytes, size_bytes);
+  out.append(to_big_endian(number).data() + 8 - size_bytes, size_bytes);
 }
 
 // Decodes a Number from the first sizeof(Number) bytes. It is faster than read_little_endian().
@@ -69,14 +69,14 @@ inline void append_hex(std::string& out, std::uint64_t number, int digits) {
   while (digits > 0) out += "0123456789abcdef"[number >> (4 * --digits) & 15];
 }
 // Returns `number` as 16 hexadecimal digits.
-[[nodiscard]] inline std::string hex_16(std::uint64_t number) {
+[[nodiscard]] inline std::string to_padded_hex(std::uint64_t number) {
   std::string digits;
   append_hex(digits, number, 16);
   return digits;
 }
 
 // Appends `text` in double quotes, with C escapes such as \n, and \xHH for other unprintable bytes.
-inline void append_c_string(std::string& out, std::string_view text) {
+inline void append_quoted_string(std::string& out, std::string_view text) {
   constexpr std::string_view kCharsToEscape = "\\\"\n\r\t\a\b";
   constexpr std::string_view kEscapeLetters = "\\\"nrtab";
   out += '"';

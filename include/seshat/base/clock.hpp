@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/base/clock.hpp - the clock for leases and timeouts, the time of day, a clock that ignores
-// pauses of the process, and RateLimit.
+// pauses of the process, and RateLimiter.
 //
 // Threads: any. Copy: this file alone; it needs only the standard library.
 #ifndef SESHAT_BASE_CLOCK_HPP
@@ -50,24 +50,24 @@ class BootClock final : public Clock {
 
 // Allows a fixed number of events per second, and refuses the rest. It is not thread-safe.
 //
-//   RateLimit reports{100};
-//   if (reports.try_take(now_us)) report();
-class RateLimit {
+//   RateLimiter reports{100};
+//   if (reports.try_acquire(now_us)) report();
+class RateLimiter {
  public:
-  explicit RateLimit(std::uint64_t max_per_second) : max_per_second_(max_per_second) {}
+  explicit RateLimiter(std::uint64_t max_per_second) : max_per_second_(max_per_second) {}
 
   // Counts an event, and returns false if it exceeds the limit of the current second. The count
   // restarts at each whole second of `now_us`, which must always come from the same clock.
-  [[nodiscard]] bool try_take(std::uint64_t now_us) {
+  [[nodiscard]] bool try_acquire(std::uint64_t now_us) {
     const std::uint64_t second = now_us / 1'000'000;
-    if (std::exchange(current_second_, second) != second) count_ = 0;
-    return ++count_ <= max_per_second_;
+    if (std::exchange(current_second_, second) != second) events_this_second_ = 0;
+    return ++events_this_second_ <= max_per_second_;
   }
 
  private:
   std::uint64_t max_per_second_;
   std::uint64_t current_second_ = 0;
-  std::uint64_t count_ = 0;  // calls of try_take() during `current_second_`
+  std::uint64_t events_this_second_ = 0;  // calls of try_acquire() during `current_second_`
 };
 
 // A millisecond clock that ignores pauses of the process.
@@ -80,12 +80,12 @@ class RateLimit {
 //
 // Threads: any. It never blocks, so it may be read under any lock. Times that are read under the
 //          same lock never decrease.
-class PeerClock {
+class PauseIgnoringClock {
  public:
   using Steady = std::chrono::steady_clock;
 
   // Starts the clock at 0. It advances by at most `step_ms` between two reads.
-  explicit PeerClock(std::uint64_t step_ms, Steady::time_point now = Steady::now())
+  explicit PauseIgnoringClock(std::uint64_t step_ms, Steady::time_point now = Steady::now())
       : max_advance_per_read_(step_ms), last_read_at_(now) {}
 
   // Returns the time since construction, not counting pauses of the process. If `now` is earlier

@@ -53,8 +53,9 @@ constexpr Tables<Sum> make_tables(Sum polynomial) {
   return tables;
 }
 
-inline constexpr Tables<std::uint32_t> kCrc32c = make_tables<std::uint32_t>(0x82f63b78);
-inline constexpr Tables<std::uint64_t> kCrc64 = make_tables<std::uint64_t>(0x95ac9329ac4bc9b5);
+inline constexpr Tables<std::uint32_t> kCrc32cTables = make_tables<std::uint32_t>(0x82f63b78);
+inline constexpr Tables<std::uint64_t> kCrc64Tables =
+    make_tables<std::uint64_t>(0x95ac9329ac4bc9b5);
 
 template <class Sum>
 Sum update_crc(std::string_view bytes, Sum sum, const Tables<Sum>& tables) {
@@ -77,11 +78,11 @@ Sum update_crc(std::string_view bytes, Sum sum, const Tables<Sum>& tables) {
 }  // namespace crc_detail
 
 inline std::uint32_t crc32c(std::string_view bytes, std::uint32_t previous_crc) {
-  return ~crc_detail::update_crc(bytes, ~previous_crc, crc_detail::kCrc32c);
+  return ~crc_detail::update_crc(bytes, ~previous_crc, crc_detail::kCrc32cTables);
 }
 
 inline std::uint64_t crc64(std::string_view bytes, std::uint64_t previous_crc) {
-  return crc_detail::update_crc(bytes, previous_crc, crc_detail::kCrc64);
+  return crc_detail::update_crc(bytes, previous_crc, crc_detail::kCrc64Tables);
 }
 
 }  // namespace seshat

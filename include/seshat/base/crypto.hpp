@@ -29,14 +29,16 @@ using Sha256 = std::array<std::uint32_t, 8>;
 
 // Returns `hash` as lower-case hexadecimal digits.
 template <std::size_t kWords>
-[[nodiscard]] std::string hex_of(const std::array<std::uint32_t, kWords>& hash) {
+[[nodiscard]] std::string digest_to_hex(const std::array<std::uint32_t, kWords>& hash) {
   std::string text;
   for (const std::uint32_t word : hash) append_hex(text, word, 8);
   return text;
 }
-[[nodiscard]] inline std::string sha1_hex(std::string_view bytes) { return hex_of(sha1(bytes)); }
+[[nodiscard]] inline std::string sha1_hex(std::string_view bytes) {
+  return digest_to_hex(sha1(bytes));
+}
 [[nodiscard]] inline std::string sha256_hex(std::string_view bytes) {
-  return hex_of(sha256(bytes));
+  return digest_to_hex(sha256(bytes));
 }
 
 // Returns whether `given` equals `wanted`. It compares every byte of `given`, also after a
@@ -63,7 +65,7 @@ inline constexpr std::size_t kBlockBytes = 64;
 // Returns the SHA message schedule with its first 16 words read from `block`. The caller computes
 // the remaining words.
 template <std::size_t kRounds>
-std::array<std::uint32_t, kRounds> initial_schedule(std::string_view block) {
+std::array<std::uint32_t, kRounds> initial_message_schedule(std::string_view block) {
   std::array<std::uint32_t, kRounds> words{};
   for (std::size_t i = 0; i < kBlockBytes; ++i) {
     words[i / 4] = words[i / 4] << 8 | static_cast<unsigned char>(block[i]);
@@ -71,8 +73,8 @@ std::array<std::uint32_t, kRounds> initial_schedule(std::string_view block) {
   return words;
 }
 
-inline void add_block(std::string_view block, Sha1& state) {
-  std::array<std::uint32_t, 80> words = initial_schedule<80>(block);
+inline void process_block(std::string_view block, Sha1& state) {
+  std::array<std::uint32_t, 80> words = initial_message_schedule<80>(block);
   for (std::size_t i = 16; i < words.size(); ++i) {
     words[i] = std::rotl(words[i - 3] ^ words[i - 8] ^ words[i - 14] ^ words[i - 16], 1);
   }
@@ -109,8 +111,8 @@ inline constexpr std::array<std::uint32_t, 64> kSha256RoundConstants = {
     0x19a4c116, 0x1e376c08, 0x2748774c, 0x34b0bcb5, 0x391c0cb3, 0x4ed8aa4a, 0x5b9cca4f, 0x682e6ff3,
     0x748f82ee, 0x78a5636f, 0x84c87814, 0x8cc70208, 0x90befffa, 0xa4506ceb, 0xbef9a3f7, 0xc67178f2};
 
-inline void add_block(std::string_view block, Sha256& state) {
-  std::array<std::uint32_t, 64> words = initial_schedule<64>(block);
+inline void process_block(std::string_view block, Sha256& state) {
+  std::array<std::uint32_t, 64> words = initial_message_schedule<64>(block);
   for (std::size_t i = 16; i < words.size(); ++i) {
     const std::uint32_t a = words[i - 15];
     const std::uint32_t b = words[i - 2];
@@ -139,18 +141,18 @@ inline void add_block(std::string_view block, Sha256& state) {
 // Hashes `bytes`, starting from `state`. The input is padded with a 1 bit, zeros, and its length in
 // bits (FIPS 180-4 §5.1.1).
 template <class State>
-State hash(std::string_view bytes, State state) {
+State pad_and_hash(std::string_view bytes, State state) {
   constexpr std::size_t kLengthBytes = 8;
   std::string_view rest = bytes;
   for (; rest.size() >= kBlockBytes; rest.remove_prefix(kBlockBytes)) {
-    add_block(rest.substr(0, kBlockBytes), state);
+    process_block(rest.substr(0, kBlockBytes), state);
   }
   std::string last(rest);
   last += '\x80';
   while (last.size() % kBlockBytes != kBlockBytes - kLengthBytes) last += '\0';
   append_big_endian(last, std::uint64_t{bytes.size()} * 8, kLengthBytes);
   for (std::size_t i = 0; i < last.size(); i += kBlockBytes) {
-    add_block(std::string_view(last).substr(i, kBlockBytes), state);
+    process_block(std::string_view(last).substr(i, kBlockBytes), state);
   }
   return state;
 }
@@ -158,13 +160,14 @@ State hash(std::string_view bytes, State state) {
 }  // namespace crypto_detail
 
 inline Sha1 sha1(std::string_view bytes) {
-  return crypto_detail::hash<Sha1>(bytes,
-                                   {0x67452301, 0xefcdab89, 0x98badcfe, 0x10325476, 0xc3d2e1f0});
+  return crypto_detail::pad_and_hash<Sha1>(
+      bytes, {0x67452301, 0xefcdab89, 0x98badcfe, 0x10325476, 0xc3d2e1f0});
 }
 
 inline Sha256 sha256(std::string_view bytes) {
-  return crypto_detail::hash<Sha256>(bytes, {0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a,
-                                             0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19});
+  return crypto_detail::pad_and_hash<Sha256>(
+      bytes, {0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab,
+              0x5be0cd19});
 }
 
 }  // namespace seshat

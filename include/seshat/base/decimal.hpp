@@ -35,7 +35,7 @@ class Decimal {
   // Returns `left` + `right`, or nullopt if the sum is not finite.
   friend std::optional<Decimal> sum(const Decimal& left, const Decimal& right);
   // Formats the number without an exponent and without trailing zeros.
-  [[nodiscard]] std::string text() const;
+  [[nodiscard]] std::string to_string() const;
 
  private:
   __extension__ using FixedPoint = __int128;  // a number in units of 10^-17
@@ -134,7 +134,7 @@ inline std::optional<Decimal> sum(const Decimal& left, const Decimal& right) {
   return total;
 }
 
-inline std::string Decimal::text() const {
+inline std::string Decimal::to_string() const {
   if (!is_exact_) {
     std::array<char, 512> buffer{};
     const auto [end, error] = std::to_chars(buffer.data(), buffer.data() + buffer.size(),

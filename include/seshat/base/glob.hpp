@@ -6,7 +6,7 @@
 //
 // Cost:    O(pattern * text) in the worst case, also for hostile patterns such as "a*a*a*a*b":
 //          after a mismatch, only the last star is tried again. That can still take hours, so what
-//          clients send needs a GlobMatcher with a limit, or is_quick_pattern().
+//          clients send needs a GlobMatcher with a limit, or is_cheap_to_match().
 // Threads: any. Copy: with base/text.hpp.
 #ifndef SESHAT_BASE_GLOB_HPP
 #define SESHAT_BASE_GLOB_HPP
@@ -20,7 +20,7 @@
 
 namespace seshat {
 
-enum class Case : std::uint8_t { kSensitive, kInsensitive };
+enum class CaseSensitivity : std::uint8_t { kSensitive, kInsensitive };
 
 // A glob matcher with a limit on its total work, counted in steps. One step examines one byte of a
 // pattern, and takes about 2 ns.
@@ -29,17 +29,19 @@ class GlobMatcher {
   static constexpr std::uint64_t kUnlimited = ~std::uint64_t{0};
   // A limit on matching steps (pattern bytes examined) that blocks the event loop for only about 2
   // ms.
-  static constexpr std::uint64_t kEventLoopSteps = 1'000'000;
+  static constexpr std::uint64_t kMaxStepsOnEventLoop = 1'000'000;
 
   constexpr explicit GlobMatcher(std::uint64_t max_steps = kUnlimited) : max_steps_(max_steps) {}
 
   // Returns whether `text` matches `pattern`. Always returns false once the work limit is exceeded.
   [[nodiscard]] constexpr bool matches(std::string_view pattern, std::string_view text,
-                                       Case letter_case = Case::kSensitive);
+                                       CaseSensitivity letter_case = CaseSensitivity::kSensitive);
   // Raises the work limit by `steps` matching steps, unless the limit is already exceeded.
-  constexpr void allow(std::uint64_t steps) { max_steps_ += is_exhausted() ? 0 : steps; }
-  [[nodiscard]] constexpr bool is_exhausted() const { return steps_ > max_steps_; }
-  [[nodiscard]] constexpr std::uint64_t steps() const { return steps_; }
+  constexpr void raise_step_limit(std::uint64_t steps) {
+    max_steps_ += is_over_step_limit() ? 0 : steps;
+  }
+  [[nodiscard]] constexpr bool is_over_step_limit() const { return steps_used_ > max_steps_; }
+  [[nodiscard]] constexpr std::uint64_t steps_used() const { return steps_used_; }
 
  private:
   // The fixed cost of starting a match, in steps.
@@ -47,21 +49,22 @@ class GlobMatcher {
 
   std::uint64_t max_steps_;
   // The work that matching has done so far, roughly in pattern characters examined.
-  std::uint64_t steps_ = 0;
+  std::uint64_t steps_used_ = 0;
 };
 
 inline constexpr std::string_view kPatternTooSlowError =
     "ERR pattern too slow: comparing it would take too long; use a shorter or simpler one";
 
-[[nodiscard]] constexpr bool glob_matches(std::string_view pattern, std::string_view text,
-                                          Case letter_case = Case::kSensitive) {
+[[nodiscard]] constexpr bool glob_matches(
+    std::string_view pattern, std::string_view text,
+    CaseSensitivity letter_case = CaseSensitivity::kSensitive) {
   return GlobMatcher().matches(pattern, text, letter_case);
 }
 
-// is_quick_pattern() accepts a pattern with at most this many bytes after its first '*'.
+// is_cheap_to_match() accepts a pattern with at most this many bytes after its first '*'.
 // Backtracking repeats only those bytes, so the limit bounds the comparisons per byte of text.
 inline constexpr std::size_t kMaxBytesAfterStar = 256;
-[[nodiscard]] constexpr bool is_quick_pattern(std::string_view pattern) {
+[[nodiscard]] constexpr bool is_cheap_to_match(std::string_view pattern) {
   const std::size_t star = pattern.find('*');
   return star == pattern.npos || pattern.size() - star - 1 <= kMaxBytesAfterStar;
 }
@@ -72,13 +75,14 @@ inline constexpr std::size_t kMaxBytesAfterStar = 256;
 
 namespace glob_detail {
 
-constexpr char fold_case(char c, Case letter_case) {
-  return letter_case == Case::kInsensitive ? to_lower(c) : c;
+constexpr char fold_case(char c, CaseSensitivity letter_case) {
+  return letter_case == CaseSensitivity::kInsensitive ? to_lower(c) : c;
 }
 
 // Returns whether `c` is in the character set that begins at `at`, just after '['. Moves `at` past
 // the closing ']', or to the end of the pattern if there is none.
-constexpr bool set_matches(std::string_view pattern, std::size_t& at, char c, Case letter_case) {
+constexpr bool char_class_matches(std::string_view pattern, std::size_t& at, char c,
+                                  CaseSensitivity letter_case) {
   const bool negated = at < pattern.size() && pattern[at] == '^';
   if (negated) ++at;
   bool found = false;
@@ -101,13 +105,13 @@ constexpr bool set_matches(std::string_view pattern, std::size_t& at, char c, Ca
 // Returns whether `c` matches the pattern element at `at`: '?', a [set] or a literal character.
 // Moves `at` past that element.
 constexpr bool element_matches(std::string_view pattern, std::size_t& at, char c,
-                               Case letter_case) {
+                               CaseSensitivity letter_case) {
   const char folded = fold_case(c, letter_case);
   switch (pattern[at++]) {
     case '?':
       return true;
     case '[':
-      return set_matches(pattern, at, folded, letter_case);
+      return char_class_matches(pattern, at, folded, letter_case);
     case '\\':
       if (at < pattern.size()) return fold_case(pattern[at++], letter_case) == folded;
       return folded == '\\';
@@ -119,29 +123,29 @@ constexpr bool element_matches(std::string_view pattern, std::size_t& at, char c
 }  // namespace glob_detail
 
 constexpr bool GlobMatcher::matches(std::string_view pattern, std::string_view text,
-                                    Case letter_case) {
-  constexpr std::size_t kNone = std::string_view::npos;
+                                    CaseSensitivity letter_case) {
+  constexpr std::size_t kNoStar = std::string_view::npos;
   std::size_t at = 0;
   std::size_t i = 0;
-  std::size_t star = kNone;  // pattern position after the last star seen
-  std::size_t star_i = 0;    // end of the text that the last star matches
-  steps_ += kSetupSteps;
-  while (!is_exhausted()) {
+  std::size_t star = kNoStar;  // pattern position after the last star seen
+  std::size_t star_i = 0;      // end of the text that the last star matches
+  steps_used_ += kSetupSteps;
+  while (!is_over_step_limit()) {
     if (at < pattern.size() && pattern[at] == '*') {
       star = ++at;
       star_i = i;
       if (at == pattern.size()) return true;
-      ++steps_;
+      ++steps_used_;
       continue;
     }
     if (i == text.size()) return at == pattern.size();
     const std::size_t from = at;
     const bool is_same =
         at < pattern.size() && glob_detail::element_matches(pattern, at, text[i], letter_case);
-    steps_ += at - from;
+    steps_used_ += at - from;
     if (is_same) {
       ++i;
-    } else if (star == kNone) {
+    } else if (star == kNoStar) {
       return false;
     } else {
       at = star;

@@ -4,7 +4,7 @@
 // Both give the same result on every processor and with every compiler. They detect torn writes and
 // flipped bits, but not deliberate changes.
 //
-// fold_hash() first adds the 64-bit words of long data, weighted by their positions, as in
+// fast_hash() first adds the 64-bit words of long data, weighted by their positions, as in
 // Fletcher's checksum. A multiplication then mixes 16 bytes: the two halves of its 128-bit product
 // are combined, as in wyhash by Wang Yi. Do not store its result, because it can change with a
 // release. It does not detect every pair of flipped bits.
@@ -43,7 +43,7 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
 }
 
 // Mixes two numbers: returns the XOR of the two halves of their 128-bit product.
-[[nodiscard]] inline std::uint64_t fold(std::uint64_t left, std::uint64_t right) {
+[[nodiscard]] inline std::uint64_t folded_multiply(std::uint64_t left, std::uint64_t right) {
   __extension__ using Uint128 = unsigned __int128;
   const Uint128 product = Uint128{left} * right;
   return static_cast<std::uint64_t>(product) ^ static_cast<std::uint64_t>(product >> 64);
@@ -51,7 +51,7 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
 
 // Returns a fast hash of `bytes`. Do not store the result: it may change between releases. To hash
 // data in several chunks, pass the previous result as `hash`.
-[[nodiscard]] inline std::uint64_t fold_hash(std::string_view bytes, std::uint64_t hash = 0) {
+[[nodiscard]] inline std::uint64_t fast_hash(std::string_view bytes, std::uint64_t hash = 0) {
   // Mixing constants: odd, and with as many 1 bits as 0 bits.
   constexpr std::uint64_t kMix1 = 0x2d358dccaa6c78a5;
   constexpr std::uint64_t kMix2 = 0x8bb84b93962eacc9;
@@ -70,8 +70,8 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
     };
     for (; left > 64; left -= 64, at += 64) add(at), add(at + 16), add(at + 32), add(at + 48);
     for (; left > 16; left -= 16, at += 16) add(at);
-    hash = fold(sum[0] ^ kMix1, sum[1] ^ hash);
-    hash = fold(sums[0] ^ kMix1, sums[1] ^ hash);
+    hash = folded_multiply(sum[0] ^ kMix1, sum[1] ^ hash);
+    hash = folded_multiply(sums[0] ^ kMix1, sums[1] ^ hash);
   }
   std::uint64_t low = 0;
   std::uint64_t high = 0;
@@ -84,7 +84,7 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
   } else {
     low = read_big_endian({at, left});
   }
-  return fold(low ^ kMix1, high ^ hash);
+  return folded_multiply(low ^ kMix1, high ^ hash);
 }
 
 }  // namespace seshat

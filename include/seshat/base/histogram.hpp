@@ -3,7 +3,7 @@
 //
 //   Histogram took;                bucket 0: 0 µs, 1: 1 µs, 2: 2-3 µs, 3: 4-7 µs, ...
 //   took.add(300);                 one of 32 buckets, each twice as wide as the one before
-//   took.count_below(9);           how many durations were shorter than 2^9 = 512 µs
+//   took.count_below_pow2(9);           how many durations were shorter than 2^9 = 512 µs
 //   took.percentile_us(990);       99 % of the durations were shorter than this power of two
 //
 // Threads: one at a time.
@@ -25,12 +25,12 @@ namespace seshat {
 class Histogram {
  public:
   // Number of buckets. The last one counts all durations of 2^30 µs (18 minutes) or more.
-  static constexpr std::size_t kBuckets = 32;
+  static constexpr std::size_t kBucketCount = 32;
 
   // Returns the index of the bucket for a duration.
   [[nodiscard]] static std::size_t bucket_of(std::uint64_t duration_us) {
     return std::min<std::size_t>(static_cast<std::size_t>(std::bit_width(duration_us)),
-                                 kBuckets - 1);
+                                 kBucketCount - 1);
   }
 
   void add(std::uint64_t duration_us) {
@@ -39,27 +39,27 @@ class Histogram {
   }
   // Merges the counts of `other` into this histogram.
   void add(const Histogram& other) {
-    for (std::size_t i = 0; i < kBuckets; ++i) buckets_[i] += other.buckets_[i];
+    for (std::size_t i = 0; i < kBucketCount; ++i) buckets_[i] += other.buckets_[i];
     sum_us_ += other.sum_us_;
   }
   // Returns a histogram of the durations added since `earlier`, an older copy of this histogram. If
   // this histogram has fewer samples than `earlier`, it was reset in between and is returned whole.
-  [[nodiscard]] Histogram since(const Histogram& earlier) const {
+  [[nodiscard]] Histogram delta_since(const Histogram& earlier) const {
     Histogram newer = *this;
     if (count() < earlier.count()) return newer;
-    for (std::size_t i = 0; i < kBuckets; ++i) newer.buckets_[i] -= earlier.buckets_[i];
+    for (std::size_t i = 0; i < kBucketCount; ++i) newer.buckets_[i] -= earlier.buckets_[i];
     newer.sum_us_ -= earlier.sum_us_;
     return newer;
   }
 
   // Returns how many durations were shorter than 2^exponent µs.
-  [[nodiscard]] std::uint64_t count_below(std::size_t exponent) const {
+  [[nodiscard]] std::uint64_t count_below_pow2(std::size_t exponent) const {
     std::uint64_t count = 0;
-    const std::size_t end = std::min(exponent + 1, kBuckets);
+    const std::size_t end = std::min(exponent + 1, kBucketCount);
     for (std::size_t i = 0; i < end; ++i) count += buckets_[i];
     return count;
   }
-  [[nodiscard]] std::uint64_t count() const { return count_below(kBuckets); }
+  [[nodiscard]] std::uint64_t count() const { return count_below_pow2(kBucketCount); }
   [[nodiscard]] std::uint64_t sum_us() const { return sum_us_; }
   // Returns an upper bound for a percentile (`per_mille` 990 is p99): the next higher power of two,
   // in µs. Returns 0 if the histogram is empty.
@@ -67,15 +67,15 @@ class Histogram {
     const std::uint64_t total = count();
     if (total == 0) return 0;
     std::uint64_t shorter = 0;
-    for (std::size_t exponent = 0; exponent < kBuckets; ++exponent) {
+    for (std::size_t exponent = 0; exponent < kBucketCount; ++exponent) {
       shorter += buckets_[exponent];
       if (shorter > 0 && shorter * 1000 >= total * per_mille) return std::uint64_t{1} << exponent;
     }
-    return std::uint64_t{1} << (kBuckets - 1);
+    return std::uint64_t{1} << (kBucketCount - 1);
   }
 
  private:
-  std::array<std::uint64_t, kBuckets> buckets_{};
+  std::array<std::uint64_t, kBucketCount> buckets_{};
   std::uint64_t sum_us_ = 0;
 };
 

@@ -2,14 +2,14 @@
 // seshat/base/log.hpp - structured log lines with levels, as text or JSON.
 //
 //   seshat::Logger log(LogLevel::kInfo, LogFormat::kText);   // writes to stderr
-//   seshat::Logger node_log = log.of(LogComponent::kNode).with({{"node", 1}});
+//   seshat::Logger node_log = log.for_component(LogComponent::kNode).with_fields({{"node", 1}});
 //   node_log.info("became leader", {{"group", 1}, {"term", 5}});
 //
 //   text: 2026-11-21T17:04:26.123Z INFO  became leader node=1 group=1 term=5
 //   JSON: {"time":"2026-11-21T17:04:26.123Z","level":"info","target":"node","thread":"seshat",
 //          "message":"became leader","node":1,"group":1,"term":5}   (one line, wrapped here)
 //
-// Each part of the program has its own level, which can change at any time. After limit_repeats(),
+// Each part of the program has its own level, which can change at any time. After enable_rate_limit(),
 // at most kMaxRepeatsPerSecond lines with the same message are written in a second. The others are
 // counted: repeated lines were left out event="could not accept a client" lines=812
 //
@@ -91,7 +91,7 @@ void write_to_stderr(std::string_view line);
 // Formats log lines and passes them to a sink. Copies are cheap, and share their log levels.
 class Logger {
  public:
-  // The limit for log lines with the same message; see limit_repeats().
+  // The limit for log lines with the same message; see enable_rate_limit().
   static constexpr std::uint64_t kMaxRepeatsPerSecond = 10;
 
   explicit Logger(LogLevel level = LogLevel::kInfo, LogFormat format = LogFormat::kText,
@@ -101,17 +101,17 @@ class Logger {
   }
 
   // Returns a logger that adds `fields` to every line, before the fields of the call.
-  [[nodiscard]] Logger with(LogFields fields) const;
+  [[nodiscard]] Logger with_fields(LogFields fields) const;
 
   // Returns a copy of this logger whose lines are attributed to the given component.
-  [[nodiscard]] Logger of(LogComponent component) const {
+  [[nodiscard]] Logger for_component(LogComponent component) const {
     Logger logger = *this;
     logger.component_ = component;
     return logger;
   }
 
   // Sets the log level of all components. Like set_levels(), it affects every copy of this logger,
-  // including those made by with() and of().
+  // including those made by with_fields() and for_component().
   void set_level(LogLevel level) const {
     LogLevels levels;
     levels.fill(level);
@@ -125,37 +125,37 @@ class Logger {
 
   // Turns on rate limiting: at most kMaxRepeatsPerSecond lines with the same message are written
   // per second, even if their fields differ. This affects every copy of this logger.
-  void limit_repeats() const { shared_state_->limits_repeats = true; }
+  void enable_rate_limit() const { shared_state_->is_rate_limited = true; }
   // Logs how many repeated lines were suppressed before the current second. Logging any line also
   // triggers this report. Call it periodically, so that the report appears even if nothing is
   // logged.
-  void report_repeats() const;
+  void report_suppressed_lines() const;
 
   // Returns whether lines of `level` are logged. Check it before computing values only for the log.
-  [[nodiscard]] bool enabled(LogLevel level) const {
+  [[nodiscard]] bool is_enabled(LogLevel level) const {
     return level >= shared_state_->levels[static_cast<std::size_t>(component_)].load(
                         std::memory_order_relaxed);
   }
 
   void log(LogLevel level, std::string_view message, LogFields fields = {}) const {
-    if (enabled(level)) write(level, message, fields);
+    if (is_enabled(level)) write_rate_limited(level, message, fields);
   }
   void debug(std::string_view message, LogFields fields = {}) const {
-    if (enabled(LogLevel::kDebug)) write(LogLevel::kDebug, message, fields);
+    if (is_enabled(LogLevel::kDebug)) write_rate_limited(LogLevel::kDebug, message, fields);
   }
   void info(std::string_view message, LogFields fields = {}) const {
-    if (enabled(LogLevel::kInfo)) write(LogLevel::kInfo, message, fields);
+    if (is_enabled(LogLevel::kInfo)) write_rate_limited(LogLevel::kInfo, message, fields);
   }
   void warn(std::string_view message, LogFields fields = {}) const {
-    if (enabled(LogLevel::kWarn)) write(LogLevel::kWarn, message, fields);
+    if (is_enabled(LogLevel::kWarn)) write_rate_limited(LogLevel::kWarn, message, fields);
   }
   void error(std::string_view message, LogFields fields = {}) const {
-    if (enabled(LogLevel::kError)) write(LogLevel::kError, message, fields);
+    if (is_enabled(LogLevel::kError)) write_rate_limited(LogLevel::kError, message, fields);
   }
 
  private:
   // How many distinct messages get their own rate-limit counter. All others share one counter.
-  static constexpr std::size_t kMaxCountedMessages = 256;
+  static constexpr std::size_t kMaxRepeatCounters = 256;
 
   struct RepeatCounts {
     std::uint64_t lines = 0;
@@ -166,16 +166,16 @@ class Logger {
   // The log levels and rate-limit counters that all copies of a Logger share.
   struct SharedState {
     std::array<std::atomic<LogLevel>, kLogComponentNames.size()> levels{};
-    std::atomic<bool> limits_repeats = false;
-    std::mutex mutex;         // guards the members below
-    std::int64_t second = 0;  // the current second of the steady clock
+    std::atomic<bool> is_rate_limited = false;
+    std::mutex mutex;                 // guards the members below
+    std::int64_t current_second = 0;  // the current second of the steady clock
     std::map<std::string, RepeatCounts, std::less<>>
         repeats;  // line counts in `second`, by message
   };
 
   // Writes a log line, unless the rate limit for repeated messages suppresses it.
-  void write(LogLevel level, std::string_view message, LogFields fields) const {
-    if (!shared_state_->limits_repeats || count_line(level, message)) {
+  void write_rate_limited(LogLevel level, std::string_view message, LogFields fields) const {
+    if (!shared_state_->is_rate_limited || check_rate_limit(level, message)) {
       write_line(level, component_, message, fields);
     }
   }
@@ -183,13 +183,14 @@ class Logger {
                   LogFields fields) const;
   // Counts a log line for rate limiting. Returns false if the line must be suppressed, because too
   // many lines had the same message in the current second.
-  [[nodiscard]] bool count_line(LogLevel level, std::string_view message) const;
+  [[nodiscard]] bool check_rate_limit(LogLevel level, std::string_view message) const;
 
   std::shared_ptr<SharedState> shared_state_;
   LogComponent component_ = LogComponent::kServer;
   LogFormat format_;
   LogSink sink_;
-  std::string fixed_fields_;  // the fields from with(), already formatted; added to every line
+  std::string
+      fixed_fields_;  // the fields from with_fields(), already formatted; added to every line
 };
 
 [[nodiscard]] inline std::string_view log_level_name(LogLevel level) {
@@ -212,7 +213,7 @@ namespace log_detail {
 
 // Returns the length of the valid UTF-8 sequence at the start of `text`, or 0. Rejects overlong
 // forms, surrogates, and code points above U+10FFFF (RFC 3629, section 4).
-[[nodiscard]] inline std::size_t utf8_length(std::string_view text) {
+[[nodiscard]] inline std::size_t utf8_sequence_length(std::string_view text) {
   const auto byte = [text](std::size_t i) {
     return i < text.size() ? static_cast<unsigned char>(text[i]) : 0U;
   };
@@ -232,7 +233,7 @@ namespace log_detail {
 }
 
 // Returns the code point if `sequence` (valid UTF-8) is a control character, otherwise -1.
-[[nodiscard]] inline int control_code(std::string_view sequence) {
+[[nodiscard]] inline int control_character_code(std::string_view sequence) {
   const unsigned last = static_cast<unsigned char>(sequence.back());
   if (sequence.size() == 1 && (last < 0x20 || last == 0x7F)) return static_cast<int>(last);
   if (sequence.size() == 2 && sequence.front() == '\xC2' && last < 0xA0) {
@@ -242,7 +243,7 @@ namespace log_detail {
 }
 
 // Appends the JSON escape sequence for the control character `code`.
-inline void append_control(std::string& out, int code) {
+inline void append_control_escape(std::string& out, int code) {
   constexpr std::string_view kCharsWithShortEscape = "\n\r\t";
   const std::size_t named = kCharsWithShortEscape.find(static_cast<char>(code));
   if (named != kCharsWithShortEscape.npos) {
@@ -253,20 +254,20 @@ inline void append_control(std::string& out, int code) {
 }
 
 // Whether append_escaped() escapes double quotes and backslashes.
-enum class Quotes : std::uint8_t { kEscaped, kKept };
+enum class QuoteEscaping : std::uint8_t { kEscaped, kKept };
 
-inline void append_escaped(std::string& out, std::string_view text, Quotes quotes) {
+inline void append_escaped(std::string& out, std::string_view text, QuoteEscaping quotes) {
   while (!text.empty()) {
-    const std::size_t length = utf8_length(text);
+    const std::size_t length = utf8_sequence_length(text);
     const std::string_view sequence = text.substr(0, length == 0 ? 1 : length);
     text.remove_prefix(sequence.size());
     if (length == 0) {
       out += "\xEF\xBF\xBD";  // U+FFFD, the replacement character
-    } else if (const int control = control_code(sequence); control >= 0) {
-      append_control(out, control);
+    } else if (const int control = control_character_code(sequence); control >= 0) {
+      append_control_escape(out, control);
     } else {
       const bool special = sequence == "\"" || sequence == "\\";
-      if (special && quotes == Quotes::kEscaped) out += '\\';
+      if (special && quotes == QuoteEscaping::kEscaped) out += '\\';
       out += sequence;
     }
   }
@@ -280,7 +281,7 @@ inline void append_escaped(std::string& out, std::string_view text, Quotes quote
   return !text.empty();
 }
 
-inline void append_value(std::string& out, const LogField& field, LogFormat format) {
+inline void append_field_value(std::string& out, const LogField& field, LogFormat format) {
   const auto append = [&out, format](const auto& value) {
     using Type = std::remove_cvref_t<decltype(value)>;
     if constexpr (std::same_as<Type, bool>) {
@@ -306,23 +307,24 @@ inline void append_fields(std::string& out, LogFields fields, LogFormat format) 
       out += ':';
     } else {
       out += ' ';
-      append_escaped(out, field.key, Quotes::kKept);
+      append_escaped(out, field.key, QuoteEscaping::kKept);
       out += '=';
     }
-    append_value(out, field, format);
+    append_field_value(out, field, format);
   }
 }
 
-inline void append_head_as_text(std::string& out, std::chrono::system_clock::time_point time,
-                                LogLevel level, std::string_view message) {
+inline void append_text_line_start(std::string& out, std::chrono::system_clock::time_point time,
+                                   LogLevel level, std::string_view message) {
   append_timestamp(out, time);
   constexpr std::array<std::string_view, 4> kNames = {" DEBUG ", " INFO  ", " WARN  ", " ERROR "};
   out += kNames.at(static_cast<std::size_t>(level));
-  append_escaped(out, message, Quotes::kKept);
+  append_escaped(out, message, QuoteEscaping::kKept);
 }
 
-inline void append_head_as_json(std::string& out, std::chrono::system_clock::time_point time,
-                                LogLevel level, LogComponent component, std::string_view message) {
+inline void append_json_line_start(std::string& out, std::chrono::system_clock::time_point time,
+                                   LogLevel level, LogComponent component,
+                                   std::string_view message) {
   out += "{\"time\":\"";
   append_timestamp(out, time);
   out += "\",\"level\":\"";
@@ -341,21 +343,21 @@ inline void write_to_stderr(std::string_view line) {
   static_cast<void>(std::fwrite(line.data(), 1, line.size(), stderr));
 }
 
-inline Logger Logger::with(LogFields fields) const {
+inline Logger Logger::with_fields(LogFields fields) const {
   Logger logger = *this;
   log_detail::append_fields(logger.fixed_fields_, fields, format_);
   return logger;
 }
 
-inline void Logger::report_repeats() const {
+inline void Logger::report_suppressed_lines() const {
   using std::chrono::steady_clock;
   const std::int64_t second =
       std::chrono::floor<std::chrono::seconds>(steady_clock::now().time_since_epoch()).count();
   std::map<std::string, RepeatCounts, std::less<>> ended;
   {
     const std::lock_guard lock(shared_state_->mutex);
-    if (shared_state_->second == second) return;
-    shared_state_->second = second;
+    if (shared_state_->current_second == second) return;
+    shared_state_->current_second = second;
     ended.swap(shared_state_->repeats);
   }
   for (const auto& [message, repeats] : ended) {
@@ -365,12 +367,12 @@ inline void Logger::report_repeats() const {
   }
 }
 
-inline bool Logger::count_line(LogLevel level, std::string_view message) const {
-  report_repeats();
+inline bool Logger::check_rate_limit(LogLevel level, std::string_view message) const {
+  report_suppressed_lines();
   const std::lock_guard lock(shared_state_->mutex);
   auto found = shared_state_->repeats.find(message);
   if (found == shared_state_->repeats.end()) {
-    const bool has_room = shared_state_->repeats.size() < kMaxCountedMessages;
+    const bool has_room = shared_state_->repeats.size() < kMaxRepeatCounters;
     found = shared_state_->repeats.try_emplace(has_room ? std::string(message) : "others").first;
   }
   RepeatCounts& repeats = found->second;
@@ -388,9 +390,9 @@ inline void Logger::write_line(LogLevel level, LogComponent component, std::stri
   std::string line;
   line.reserve(128);
   if (json) {
-    log_detail::append_head_as_json(line, now, level, component, message);
+    log_detail::append_json_line_start(line, now, level, component, message);
   } else {
-    log_detail::append_head_as_text(line, now, level, message);
+    log_detail::append_text_line_start(line, now, level, message);
   }
   line += fixed_fields_;
   log_detail::append_fields(line, fields, format_);
@@ -400,7 +402,7 @@ inline void Logger::write_line(LogLevel level, LogComponent component, std::stri
 
 inline void append_quoted(std::string& out, std::string_view text) {
   out += '"';
-  log_detail::append_escaped(out, text, log_detail::Quotes::kEscaped);
+  log_detail::append_escaped(out, text, log_detail::QuoteEscaping::kEscaped);
   out += '"';
 }
 

@@ -62,7 +62,7 @@ class LogQueue {
     state_->format = format;
     state_->write = std::move(write);
     // The thread is detached, because a write to a pipe that nobody reads may block forever.
-    std::thread([state = state_] { write_lines(*state); }).detach();
+    std::thread([state = state_] { run_writer_thread(*state); }).detach();
   }
   LogQueue(const LogQueue&) = delete;
   LogQueue& operator=(const LogQueue&) = delete;
@@ -100,7 +100,7 @@ class LogQueue {
   };
 
   static void push(State& state, std::string_view line);
-  static void write_lines(State& state);
+  static void run_writer_thread(State& state);
   // Waits until all lines are written, and returns false after kFlushTimeoutMs. It polls, because
   // the crash handler may not use a condition variable.
   static bool wait_until_idle(const State& state) {
@@ -160,7 +160,7 @@ struct CrashHandlerState {
 };
 // Returns the crash handler's global state. It is never destroyed, because a process may crash
 // while it exits.
-inline CrashHandlerState& crash_handling() {
+inline CrashHandlerState& crash_handler_state() {
   static auto& handling = *new CrashHandlerState;  // NOLINT(cppcoreguidelines-owning-memory)
   return handling;
 }
@@ -191,7 +191,7 @@ inline void LogQueue::push(State& state, std::string_view line) {
 
 // Runs the log thread: writes queued lines until the queue closes. Lost lines are reported before
 // the next line that can be written.
-inline void LogQueue::write_lines(State& state) {
+inline void LogQueue::run_writer_thread(State& state) {
   name_this_thread("seshat-log");
   std::uint64_t lost = 0;
   bool ended_mid_line = false;
@@ -219,7 +219,7 @@ inline void LogQueue::write_lines(State& state) {
 }
 
 inline void LogQueue::flush_on_crash() const {
-  log_detail::CrashHandlerState& handling = log_detail::crash_handling();
+  log_detail::CrashHandlerState& handling = log_detail::crash_handler_state();
   handling.queue = state_;
   struct sigaction action{};
   action.sa_sigaction = &handle_crash;
@@ -233,7 +233,7 @@ inline void LogQueue::flush_on_crash() const {
 // previous signal handlers. They get the signal next: a fault recurs by itself when this function
 // returns, and a signal from a process is raised again here.
 inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
-  log_detail::CrashHandlerState& handling = log_detail::crash_handling();
+  log_detail::CrashHandlerState& handling = log_detail::crash_handler_state();
   (void)wait_until_idle(*static_cast<const State*>(handling.queue.get()));
   for (std::size_t i = 0; i < log_detail::kCrashSignals.size(); ++i) {
     (void)::sigaction(log_detail::kCrashSignals.at(i), &handling.previous_actions.at(i), nullptr);

@@ -74,14 +74,14 @@ class Mailbox {
     return true;
   }
   // Returns true if the caller must wake the consumer thread. That is the case if items are queued
-  // and nobody has claimed the wake-up since the last take().
+  // and nobody has claimed the wake-up since the last take_all().
   [[nodiscard]] bool claim_wake_up() {
     const std::lock_guard lock(mutex_);
     return claim_wake_up_locked();
   }
 
   // Moves all items into `items`, whose memory is reused.
-  void take(std::vector<Item>& items) {
+  void take_all(std::vector<Item>& items) {
     items.clear();
     const std::lock_guard lock(mutex_);
     std::swap(items, items_);
@@ -102,16 +102,16 @@ class Mailbox {
   std::vector<Item> items_;
   // The number of queued items that count towards `max_droppable_items_`.
   std::size_t droppable_count_ = 0;
-  // Whether a thread has woken the consumer, or is about to, since the last take().
+  // Whether a thread has woken the consumer, or is about to, since the last take_all().
   bool is_wake_up_claimed_ = false;
 };
 
 // A lock whose holder also does the work of other threads.
 //
 //   owner           lock() ── works ── unlock() ──> true: another thread has left work
-//   other threads   try_run(work) ──> runs it now, or leaves it to the thread that holds the lock
+//   other threads   run_or_delegate(work) ──> runs it now, or leaves it to the thread that holds the lock
 //
-// After try_run(), the work is run either by the caller or by the holder of the lock: unlock()
+// After run_or_delegate(), the work is run either by the caller or by the holder of the lock: unlock()
 // tells the holder that there is more to do. The owner has priority; otherwise other threads could
 // keep the lock from it. Only lock() waits. The work must not use the lock. `Mutex` can be replaced
 // in tests.
@@ -119,7 +119,7 @@ template <class Mutex = std::mutex>
 class CombiningLock {
  public:
   // Acquires the lock, waiting if necessary. Only one designated thread, the owner, may call this.
-  // Other threads use try_run().
+  // Other threads use run_or_delegate().
   void lock() {
     is_owner_waiting_ = true;
     mutex_.lock();
@@ -135,7 +135,7 @@ class CombiningLock {
   // Returns true if another thread has left more work in the meantime, which the caller must now
   // run.
   template <class Work>
-  [[nodiscard]] bool try_run(const Work& work) {
+  [[nodiscard]] bool run_or_delegate(const Work& work) {
     // Set the flag before try_lock(). The lock's holder checks the flag after unlocking, so either
     // the holder sees the flag, or it has already unlocked when try_lock() runs.
     has_pending_work_.exchange(true);

@@ -38,13 +38,13 @@ class OrderedMap {
  public:
   virtual ~OrderedMap() = default;
   [[nodiscard]] virtual Lookup get(std::string_view key, std::string& value) const = 0;
-  // A callback for get_all(). It receives kFound or kAbsent and the value, and returns false to
+  // A callback for get_many(). It receives kFound or kAbsent and the value, and returns false to
   // stop.
   using VisitRow = std::function<bool(Lookup lookup, std::string_view value)>;
   // Looks up several keys in one consistent view, and calls `visit` for each key in order. Returns
   // kFound on success. After a failure, `visit` may have been called for some of the keys.
-  [[nodiscard]] virtual Lookup get_all(std::span<const std::string> keys,
-                                       const VisitRow& visit) const;
+  [[nodiscard]] virtual Lookup get_many(std::span<const std::string> keys,
+                                        const VisitRow& visit) const;
   // A callback for each row of a scan. It returns false to stop the scan. It may set `skip_to` to a
   // later key to make the scan seek to that key.
   using VisitOrSkip =
@@ -61,9 +61,9 @@ class OrderedMap {
   using OnTombstoneRun = std::function<bool(std::string_view key)>;
   // Scans like scan_with_skips(), but lets `on_tombstone_run` stop the scan within a long run of
   // deleted rows.
-  [[nodiscard]] virtual Lookup scan_bounded(std::string_view from, std::string_view to,
-                                            const VisitOrSkip& visit,
-                                            const OnTombstoneRun& /*on_tombstone_run*/) const {
+  [[nodiscard]] virtual Lookup scan_with_tombstone_limit(
+      std::string_view from, std::string_view to, const VisitOrSkip& visit,
+      const OnTombstoneRun& /*on_tombstone_run*/) const {
     return scan_with_skips(from, to, visit);
   }
   // Calls visit(key, value) for the rows in [from, to), until it returns false.
@@ -81,7 +81,7 @@ class OrderedMap {
 };
 
 // Calls get() for each key. This default suits only maps that do not change during the call.
-inline Lookup OrderedMap::get_all(std::span<const std::string> keys, const VisitRow& visit) const {
+inline Lookup OrderedMap::get_many(std::span<const std::string> keys, const VisitRow& visit) const {
   std::string value;
   for (const std::string& key : keys) {
     const Lookup lookup = get(key, value);
@@ -92,7 +92,7 @@ inline Lookup OrderedMap::get_all(std::span<const std::string> keys, const Visit
 }
 
 // A map whose reads all return kFailed. It stands in for a store that has failed.
-class FailedMap final : public OrderedMap {
+class AlwaysFailingMap final : public OrderedMap {
  public:
   [[nodiscard]] Lookup get(std::string_view /*key*/, std::string& /*value*/) const override {
     return Lookup::kFailed;
@@ -110,7 +110,7 @@ class Batch : public OrderedMap {
   virtual void put(std::string_view key, std::string_view value) = 0;
   virtual void erase(std::string_view key) = 0;
   // Discards all changes of this batch.
-  virtual void undo() = 0;
+  virtual void roll_back() = 0;
 };
 
 // A row that a batch has written or erased.
@@ -151,7 +151,7 @@ using FindFirstChange = std::function<std::optional<ChangedRow>(std::string_view
 
 // Returns a FindFirstChange function over `changes`, a std::map from keys to optional values.
 template <class Changes>
-[[nodiscard]] FindFirstChange change_finder_for(const Changes& changes) {
+[[nodiscard]] FindFirstChange make_change_finder(const Changes& changes) {
   return [&changes](std::string_view key) -> std::optional<ChangedRow> {
     const auto found = changes.lower_bound(key);
     if (found == changes.end()) return std::nullopt;
@@ -160,12 +160,12 @@ template <class Changes>
 }
 
 // A Batch that forwards all changes to another batch, and computes a hash of the changes.
-class HashedBatch final : public Batch {
+class HashingBatch final : public Batch {
  public:
-  explicit HashedBatch(Batch& batch) : batch_(batch) {}
+  explicit HashingBatch(Batch& batch) : batch_(batch) {}
 
   // Returns an order-independent hash of all changes so far, or 0 if there were none.
-  [[nodiscard]] std::uint64_t changes_hash() const { return hash_; }
+  [[nodiscard]] std::uint64_t changes_hash() const { return changes_hash_; }
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     return batch_.get(key, value);
@@ -175,16 +175,16 @@ class HashedBatch final : public Batch {
     return batch_.scan_with_skips(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
-    hash_ += fold_hash(value, fold_hash(key));
+    changes_hash_ += fast_hash(value, fast_hash(key));
     batch_.put(key, value);
   }
   void erase(std::string_view key) override {
-    hash_ += fold_hash(key, kEraseHashSeed);
+    changes_hash_ += fast_hash(key, kEraseHashSeed);
     batch_.erase(key);
   }
-  void undo() override {
-    hash_ = 0;
-    batch_.undo();
+  void roll_back() override {
+    changes_hash_ = 0;
+    batch_.roll_back();
   }
 
  private:
@@ -193,11 +193,11 @@ class HashedBatch final : public Batch {
 
   Batch& batch_;
   // The sum of the hashes of all puts and erases in the batch.
-  std::uint64_t hash_ = 0;
+  std::uint64_t changes_hash_ = 0;
 };
 
 // The kinds of disk reads, by their cost and the consistency that they need.
-enum class DiskRead : std::uint8_t {
+enum class DiskReadKind : std::uint8_t {
   kFewLookups,    // a few lookups that need little memory; many such reads can run in parallel
   kManyLookups,   // any number of lookups; rows may change between two lookups
   kScan,          // a range scan that sees the effects of all log entries applied so far

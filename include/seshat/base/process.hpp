@@ -89,7 +89,7 @@ inline constexpr std::uint64_t kUnlimitedMemory = std::numeric_limits<std::uint6
 
 // Returns the smallest memory limit of this process' cgroup and its ancestors, or kUnlimitedMemory.
 // Tests pass a `root` that contains their own /proc and /sys.
-[[nodiscard]] std::uint64_t control_group_memory_bytes(const std::string& root = "");
+[[nodiscard]] std::uint64_t cgroup_memory_limit_bytes(const std::string& root = "");
 
 struct ProcessMemory {
   std::uint64_t resident_bytes = 0;
@@ -150,7 +150,7 @@ struct CgroupMount {
   bool is_v2 = false;
 };
 
-[[nodiscard]] inline bool list_contains(std::string_view names, std::string_view name) {
+[[nodiscard]] inline bool comma_list_contains(std::string_view names, std::string_view name) {
   const std::vector<std::string_view> all = split(names, ",");
   return std::ranges::find(all, name) != all.end();
 }
@@ -170,7 +170,7 @@ struct CgroupMount {
     front >> skipped >> skipped >> skipped >> mount.root_cgroup >> mount.path;
     back >> type >> skipped >> options;
     mount.is_v2 = type == "cgroup2";
-    if (mount.is_v2 || (type == "cgroup" && list_contains(options, "memory")))
+    if (mount.is_v2 || (type == "cgroup" && comma_list_contains(options, "memory")))
       mounts.push_back(mount);
   }
   return mounts;
@@ -186,7 +186,7 @@ struct CgroupMount {
     if (second == std::string::npos) continue;
     const std::string_view controllers =
         std::string_view(line).substr(first + 1, second - first - 1);
-    if (is_v2 ? controllers.empty() : list_contains(controllers, "memory"))
+    if (is_v2 ? controllers.empty() : comma_list_contains(controllers, "memory"))
       return line.substr(second + 1);
   }
   return "/";
@@ -194,7 +194,7 @@ struct CgroupMount {
 
 // Reads a cgroup memory limit in bytes. Returns kUnlimitedMemory if the file is missing or says
 // "max".
-[[nodiscard]] inline std::uint64_t read_limit(const std::string& path) {
+[[nodiscard]] inline std::uint64_t read_memory_limit(const std::string& path) {
   std::ifstream file(path);
   std::uint64_t limit_bytes = 0;
   return file >> limit_bytes ? limit_bytes : kUnlimitedMemory;
@@ -212,8 +212,8 @@ struct CgroupMount {
 }
 
 // Returns the lowest memory limit of this process's cgroup and its ancestors in `mount`.
-[[nodiscard]] inline std::uint64_t memory_limit_in(const CgroupMount& mount,
-                                                   const std::string& root) {
+[[nodiscard]] inline std::uint64_t lowest_memory_limit(const CgroupMount& mount,
+                                                       const std::string& root) {
   std::string group = cgroup_path(root, mount.is_v2);
   if (mount.root_cgroup != "/") {
     const bool is_visible = (group + "/").starts_with(mount.root_cgroup + "/");
@@ -225,7 +225,7 @@ struct CgroupMount {
   while (true) {
     // memory.high counts as a limit, too: above it, the kernel throttles the cgroup.
     for (const char* name : {"/memory.max", "/memory.high", "/memory.limit_in_bytes"}) {
-      limit_bytes = std::min(limit_bytes, read_limit(root_cgroup + group + name));
+      limit_bytes = std::min(limit_bytes, read_memory_limit(root_cgroup + group + name));
     }
     if (group.empty()) return limit_bytes;
     group.resize(group.rfind('/'));
@@ -234,10 +234,10 @@ struct CgroupMount {
 
 }  // namespace machine_memory_detail
 
-inline std::uint64_t control_group_memory_bytes(const std::string& root) {
+inline std::uint64_t cgroup_memory_limit_bytes(const std::string& root) {
   std::uint64_t limit_bytes = kUnlimitedMemory;
   for (const auto& mount : machine_memory_detail::cgroup_mounts(root)) {
-    limit_bytes = std::min(limit_bytes, machine_memory_detail::memory_limit_in(mount, root));
+    limit_bytes = std::min(limit_bytes, machine_memory_detail::lowest_memory_limit(mount, root));
   }
   return limit_bytes;
 }
@@ -245,7 +245,7 @@ inline std::uint64_t control_group_memory_bytes(const std::string& root) {
 inline std::uint64_t machine_memory_bytes() {
   const long pages = sysconf(_SC_PHYS_PAGES);
   const long page_bytes = sysconf(_SC_PAGESIZE);
-  const std::uint64_t limit_bytes = control_group_memory_bytes();
+  const std::uint64_t limit_bytes = cgroup_memory_limit_bytes();
   if (pages <= 0 || page_bytes <= 0) return limit_bytes;
   return std::min(limit_bytes,
                   static_cast<std::uint64_t>(pages) * static_cast<std::uint64_t>(page_bytes));
@@ -257,46 +257,47 @@ inline std::uint64_t machine_memory_bytes() {
 //
 // Linux counts for each thread how long it ran, and how long it was ready to run but had to wait:
 // /proc/thread-self/schedstat has both times in nanoseconds, followed by the number of time slices.
-// On systems without this file, measure() always returns false.
+// On systems without this file, detect_contention() always returns false.
 //
 // Threads: construct it on the thread to be measured. After that, one thread at a time may use it.
-class CpuShortage {
+class CpuContentionDetector {
  public:
   using Clock = std::chrono::steady_clock;
 
-  // A CPU shortage begins when the thread waits for more than kShortageBeginShare of its runnable
-  // time, and ends below kShortageEndShare. Some waiting is normal: even on a free core, a woken
+  // A CPU shortage begins when the thread waits for more than kWaitRatioHighWatermark of its runnable
+  // time, and ends below kWaitRatioLowWatermark. Some waiting is normal: even on a free core, a woken
   // thread waits a few microseconds and then runs for tens of microseconds.
-  static constexpr double kShortageBeginShare = 0.33;
-  static constexpr double kShortageEndShare = 0.25;
+  static constexpr double kWaitRatioHighWatermark = 0.33;
+  static constexpr double kWaitRatioLowWatermark = 0.25;
   // A thread that is runnable for less than this share of the time is too idle to show a shortage.
-  static constexpr double kMinRunnableShare = 0.01;
+  static constexpr double kMinRunnableRatio = 0.01;
   static constexpr std::chrono::milliseconds kSampleInterval{100};
 
-  explicit CpuShortage(const char* file = "/proc/thread-self/schedstat")
+  explicit CpuContentionDetector(const char* file = "/proc/thread-self/schedstat")
       : schedstat_fd_(open(file, O_RDONLY | O_CLOEXEC)) {}
-  ~CpuShortage() {
+  ~CpuContentionDetector() {
     if (schedstat_fd_ >= 0) close(schedstat_fd_);
   }
-  CpuShortage(const CpuShortage&) = delete;
-  CpuShortage& operator=(const CpuShortage&) = delete;
+  CpuContentionDetector(const CpuContentionDetector&) = delete;
+  CpuContentionDetector& operator=(const CpuContentionDetector&) = delete;
 
   // Returns whether the thread often waits for a CPU core. Measures at most once per kSampleInterval, and
   // otherwise returns the previous result.
-  [[nodiscard]] bool measure(Clock::time_point now) {
-    if (last_sample_ && now - last_sample_->taken_at < kSampleInterval) return has_cpu_shortage_;
-    const std::optional<SchedulerTimes> times = read();
-    if (!times) return has_cpu_shortage_ = false;
+  [[nodiscard]] bool detect_contention(Clock::time_point now) {
+    if (last_sample_ && now - last_sample_->taken_at < kSampleInterval) return has_cpu_contention_;
+    const std::optional<SchedulerTimes> times = read_scheduler_times();
+    if (!times) return has_cpu_contention_ = false;
     if (last_sample_) {
       const std::chrono::duration<double, std::nano> since = now - last_sample_->taken_at;
       const double waited_ns = times->waited_ns - last_sample_->times.waited_ns;
       const double runnable_ns = waited_ns + times->ran_ns - last_sample_->times.ran_ns;
-      has_cpu_shortage_ =
-          runnable_ns > kMinRunnableShare * since.count() &&
-          waited_ns > (has_cpu_shortage_ ? kShortageEndShare : kShortageBeginShare) * runnable_ns;
+      has_cpu_contention_ =
+          runnable_ns > kMinRunnableRatio * since.count() &&
+          waited_ns > (has_cpu_contention_ ? kWaitRatioLowWatermark : kWaitRatioHighWatermark) *
+                          runnable_ns;
     }
     last_sample_ = {now, *times};
-    return has_cpu_shortage_;
+    return has_cpu_contention_;
   }
 
  private:
@@ -313,7 +314,7 @@ class CpuShortage {
 
   // Reads from schedstat how long the thread has run and how long it has waited for a CPU. Returns
   // nullopt on failure.
-  [[nodiscard]] std::optional<SchedulerTimes> read() const {
+  [[nodiscard]] std::optional<SchedulerTimes> read_scheduler_times() const {
     std::array<char, 96> text{};
     if (schedstat_fd_ < 0 || pread(schedstat_fd_, text.data(), text.size() - 1, 0) <= 0)
       return std::nullopt;
@@ -327,7 +328,7 @@ class CpuShortage {
 
   int schedstat_fd_;
   std::optional<Sample> last_sample_;
-  bool has_cpu_shortage_ = false;
+  bool has_cpu_contention_ = false;
 };
 
 }  // namespace seshat

@@ -28,19 +28,21 @@ struct Error {
 template <class T, class E = Error>
 class [[nodiscard]] Result {
  public:
-  Result(T value) : state_(std::move(value)) {}
-  Result(E error) : state_(std::move(error)) {}
+  Result(T value) : value_or_error_(std::move(value)) {}
+  Result(E error) : value_or_error_(std::move(error)) {}
 
-  [[nodiscard]] explicit operator bool() const { return std::holds_alternative<T>(state_); }
-  [[nodiscard]] T& operator*() & { return std::get<T>(state_); }
-  [[nodiscard]] const T& operator*() const& { return std::get<T>(state_); }
-  [[nodiscard]] T&& operator*() && { return std::get<T>(std::move(state_)); }
-  [[nodiscard]] T* operator->() { return &std::get<T>(state_); }
-  [[nodiscard]] const T* operator->() const { return &std::get<T>(state_); }
-  [[nodiscard]] const E& error() const { return std::get<E>(state_); }
+  [[nodiscard]] explicit operator bool() const {
+    return std::holds_alternative<T>(value_or_error_);
+  }
+  [[nodiscard]] T& operator*() & { return std::get<T>(value_or_error_); }
+  [[nodiscard]] const T& operator*() const& { return std::get<T>(value_or_error_); }
+  [[nodiscard]] T&& operator*() && { return std::get<T>(std::move(value_or_error_)); }
+  [[nodiscard]] T* operator->() { return &std::get<T>(value_or_error_); }
+  [[nodiscard]] const T* operator->() const { return &std::get<T>(value_or_error_); }
+  [[nodiscard]] const E& error() const { return std::get<E>(value_or_error_); }
 
  private:
-  std::variant<T, E> state_;
+  std::variant<T, E> value_or_error_;
 };
 
 // Success, or the reason for the failure.

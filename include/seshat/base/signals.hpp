@@ -28,7 +28,7 @@ inline void exit_on_signal_if_pid_1(int signal) {
 // Unblocks SIGTERM, SIGINT and SIGQUIT, and makes them end the process. Our container image blocks
 // SIGTERM and SIGINT at startup, so that they are not lost in the 15 ms before a handler exists.
 // The unused parameters let this function be listed in .preinit_array.
-inline void handle_early_signals(int /*argc*/, char** /*argv*/, char** /*environment*/) {
+inline void unblock_exit_signals(int /*argc*/, char** /*argv*/, char** /*environment*/) {
   sigset_t signals{};
   sigemptyset(&signals);
   for (const int signal : {SIGTERM, SIGINT, SIGQUIT}) {
@@ -41,15 +41,15 @@ inline void handle_early_signals(int /*argc*/, char** /*argv*/, char** /*environ
 // Sets up signal handling; call it first in main(). It ignores SIGPIPE and SIGTTOU, so that the
 // program survives a closed output pipe and keeps running when it writes to a terminal from the
 // background.
-inline void prepare_signals() {
-  handle_early_signals(0, nullptr, nullptr);
+inline void set_up_signal_handling() {
+  unblock_exit_signals(0, nullptr, nullptr);
   exit_on_signal_if_pid_1(SIGHUP);
   (void)std::signal(SIGPIPE, SIG_IGN);
   (void)std::signal(SIGTTOU, SIG_IGN);
 }
 
 // Ignores requests to reload the settings (SIGHUP), until a server handles them.
-inline void ignore_early_reloads() { (void)std::signal(SIGHUP, SIG_IGN); }
+inline void ignore_sighup() { (void)std::signal(SIGHUP, SIG_IGN); }
 
 }  // namespace seshat
 

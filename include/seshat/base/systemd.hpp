@@ -10,7 +10,7 @@
 //
 // The protocol: one datagram with lines NAME=VALUE, as in sd_notify(3). Without NOTIFY_SOCKET,
 // nothing is sent. Messages that cannot be delivered are dropped, because the service can work
-// without them. No call waits longer than kMaxWaitMs.
+// without them. No call waits longer than kSendTimeoutMs.
 //
 // Threads: any, as long as none changes the environment.
 // Copy:    this file alone.
@@ -36,7 +36,7 @@ namespace seshat::systemd {
 
 // Timeout for sending a notification to systemd. Sending blocks the event loop, so this must be
 // shorter than Raft's election timeout.
-inline constexpr int kMaxWaitMs = 200;
+inline constexpr int kSendTimeoutMs = 200;
 
 // Sends `state` to the socket that NOTIFY_SOCKET names: a path, or an abstract name with '@' in
 // place of the first null byte. Returns false if it was not sent.
@@ -53,7 +53,7 @@ inline bool notify(std::string_view state) {
   if (socket < 0) return false;
   // Pass the exact address length, because an abstract socket name is not null-terminated.
   const auto length = static_cast<socklen_t>(offsetof(sockaddr_un, sun_path) + name.size());
-  const timeval timeout{0, kMaxWaitMs * 1000};
+  const timeval timeout{0, kSendTimeoutMs * 1000};
   (void)::setsockopt(socket, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof(timeout));
   const ssize_t sent = ::sendto(socket, state.data(), state.size(), 0,
                                 reinterpret_cast<const sockaddr*>(&address), length);

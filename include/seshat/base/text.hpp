@@ -54,8 +54,8 @@ namespace seshat {
   return parts;
 }
 
-[[nodiscard]] inline std::string joined(std::span<const std::string> texts,
-                                        std::string_view separator) {
+[[nodiscard]] inline std::string join_strings(std::span<const std::string> texts,
+                                              std::string_view separator) {
   std::string all;
   for (const std::string& text : texts) {
     if (!all.empty()) all += separator;

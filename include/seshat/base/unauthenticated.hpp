@@ -30,9 +30,9 @@ class UnauthenticatedConnections {
   void add(Id id, std::string_view host) {
     const Hosts::iterator host_entry = connections_by_host_.try_emplace(std::string(host)).first;
     std::set<Id>& ids = host_entry->second;
-    if (!ids.empty()) host_ranks_.erase(rank_of(ids));
+    if (!ids.empty()) eviction_order_.erase(eviction_rank(ids));
     ids.insert(id);
-    host_ranks_.insert(rank_of(ids));
+    eviction_order_.insert(eviction_rank(ids));
     host_by_connection_.emplace(id, host_entry);
   }
   // Removes a connection that has authenticated or closed. An unknown id is ignored.
@@ -40,12 +40,12 @@ class UnauthenticatedConnections {
     const auto found = host_by_connection_.find(id);
     if (found == host_by_connection_.end()) return;
     std::set<Id>& ids = found->second->second;
-    host_ranks_.erase(rank_of(ids));
+    eviction_order_.erase(eviction_rank(ids));
     ids.erase(id);
     if (ids.empty()) {
       connections_by_host_.erase(found->second);
     } else {
-      host_ranks_.insert(rank_of(ids));
+      eviction_order_.insert(eviction_rank(ids));
     }
     host_by_connection_.erase(found);
   }
@@ -53,7 +53,7 @@ class UnauthenticatedConnections {
   // Returns the connection to evict: the oldest one from the host with the most unauthenticated
   // connections. Returns nullopt if there are no connections.
   [[nodiscard]] std::optional<Id> next_to_close() const {
-    return host_ranks_.empty() ? std::nullopt : std::optional(host_ranks_.begin()->second);
+    return eviction_order_.empty() ? std::nullopt : std::optional(eviction_order_.begin()->second);
   }
   [[nodiscard]] bool contains(Id id) const { return host_by_connection_.contains(id); }
   [[nodiscard]] std::size_t size() const { return host_by_connection_.size(); }
@@ -66,13 +66,13 @@ class UnauthenticatedConnections {
 
   // Returns the eviction sort key of a host that has the connections `ids`. The host with the most
   // connections sorts first; the oldest connection breaks ties.
-  [[nodiscard]] static Rank rank_of(const std::set<Id>& ids) {
+  [[nodiscard]] static Rank eviction_rank(const std::set<Id>& ids) {
     return {-static_cast<std::ptrdiff_t>(ids.size()), *ids.begin()};
   }
 
   Hosts connections_by_host_;
   std::map<Id, Hosts::iterator> host_by_connection_;
-  std::set<Rank> host_ranks_;
+  std::set<Rank> eviction_order_;
 };
 
 }  // namespace seshat

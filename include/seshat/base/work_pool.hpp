@@ -24,14 +24,14 @@
 namespace seshat {
 
 // A small thread pool for work that may block on the disk.
-class WorkPool {
+class ThreadPool {
  public:
   using Work = std::function<void()>;
 
-  WorkPool() = default;
-  WorkPool(const WorkPool&) = delete;
-  WorkPool& operator=(const WorkPool&) = delete;
-  ~WorkPool() { stop(); }
+  ThreadPool() = default;
+  ThreadPool(const ThreadPool&) = delete;
+  ThreadPool& operator=(const ThreadPool&) = delete;
+  ~ThreadPool() { stop(); }
 
   // Starts the threads, which also run any work that was posted earlier. `name` is the thread name,
   // of at most 15 characters.
@@ -53,7 +53,7 @@ class WorkPool {
   }
 
   // Returns the number of threads that was passed to start().
-  [[nodiscard]] std::size_t size() const { return thread_count_; }
+  [[nodiscard]] std::size_t thread_count() const { return thread_count_; }
 
   void post(Work work) {
     {
@@ -95,9 +95,9 @@ class WorkPool {
 
 // A counting semaphore that limits how many threads do a kind of work at the same time. Use it with
 // std::lock_guard.
-class WorkLimit {
+class ConcurrencyLimit {
  public:
-  explicit WorkLimit(std::size_t threads) : free_permits_(threads) {}
+  explicit ConcurrencyLimit(std::size_t threads) : free_permits_(threads) {}
 
   void lock() {
     std::unique_lock lock(mutex_);

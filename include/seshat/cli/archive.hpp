@@ -30,13 +30,13 @@ namespace detail {
 
 // Reads the archived WAL of one database cluster, and adds its time ranges, gaps and damaged files
 // to `report`. `history` is the directory of that WAL.
-inline void check_wal_history(const std::string& history, postgres::ArchivedWal& wal,
+inline void check_wal_history(const std::string& history, postgres::WalArchiveReader& wal,
                               ArchiveReport& report) {
-  for (auto first = wal.find_after(0); first;) {
+  for (auto first = wal.find_record_after(0); first;) {
     std::uint64_t from_us = 0;
     std::uint64_t to_us = 0;
     sql::Lsn end = 0;
-    for (auto record = first; record; record = wal.read(end)) {
+    for (auto record = first; record; record = wal.read_record(end)) {
       if (from_us == 0) from_us = record->commit_us;
       to_us = std::max(to_us, record->commit_us);
       end = record->next;
@@ -47,10 +47,10 @@ inline void check_wal_history(const std::string& history, postgres::ArchivedWal&
     for (const std::string& file : wal.damaged_files(first->begin, end))
       report.problems.push_back(file + " is damaged; a restore uses the copy of another node");
     if (wal.has_wal_after(end))
-      report.problems.push_back(history + " has a gap: " + wal.file_at(end) +
+      report.problems.push_back(history + " has a gap: " + wal.segment_name_at(end) +
                                 " is missing or damaged in the folder of every node. Later times "
                                 "need a backup from after the gap");
-    first = wal.find_after(end);
+    first = wal.find_record_after(end);
   }
 }
 
@@ -66,11 +66,11 @@ inline void check_wal_history(const std::string& history, postgres::ArchivedWal&
     if (name.find_first_not_of("0123456789-") != name.npos) continue;
     const std::string history = backup::join_path(directory, name);
     const auto folders = postgres::node_folders(history);
-    auto wal = folders ? postgres::ArchivedWal::open(*folders) : folders.error();
+    auto wal = folders ? postgres::WalArchiveReader::open(*folders) : folders.error();
     if (!wal) return wal.error();
     report.text += "history " + name + ": " + std::to_string(folders->size()) +
                    (folders->size() == 1 ? " folder\n" : " folders\n");
-    if (!wal->find_after(0)) report.problems.push_back(history + " has no readable WAL");
+    if (!wal->find_record_after(0)) report.problems.push_back(history + " has no readable WAL");
     detail::check_wal_history(history, *wal, report);
   }
   return report;
@@ -78,8 +78,8 @@ inline void check_wal_history(const std::string& history, postgres::ArchivedWal&
 
 // Runs `seshat archive`, and returns the exit code. `arguments` is either the archive directory or
 // node flags that set sql.archive_dir.
-[[nodiscard]] inline int show_archive(Arguments arguments, const Environment& environment,
-                                      std::ostream& out, std::ostream& err) {
+[[nodiscard]] inline int run_archive(Arguments arguments, const Environment& environment,
+                                     std::ostream& out, std::ostream& err) {
   const auto refuse = [&](const std::string& why, int code) {
     err << "seshat archive: " << why << "\n";
     return code;

@@ -28,25 +28,25 @@ using WallClock = std::chrono::system_clock;
 
 // Returns the file name of a scheduled backup that begins at the time `at`. The names sort by time.
 // `series` is a suffix that identifies the cluster; Seshat 1.0 wrote no suffix.
-inline std::string backup_name(WallClock::time_point at, const std::string& series = {}) {
+inline std::string backup_file_name(WallClock::time_point at, const std::string& series = {}) {
   const auto ms = std::chrono::duration_cast<std::chrono::milliseconds>(at.time_since_epoch());
   std::string time = time_text(static_cast<std::uint64_t>(std::max<std::int64_t>(ms.count(), 1)));
   std::erase(time, ':');
   return "seshat-" + time + series + ".backup";
 }
 
-inline std::optional<std::uint64_t> backup_time_from_name_us(const std::string& name) {
+inline std::optional<std::uint64_t> parse_backup_time_us(const std::string& name) {
   return parse_time_us(name.substr(7, 18));
 }
 
 // Returns the series of a scheduled backup: the suffix of its name that identifies the cluster.
 // Seshat 1.0 wrote no suffix, so then the cluster id is read from the file. Returns nullopt if
 // `name` is not a scheduled backup.
-inline std::optional<std::string> backup_series_of(const std::string& folder,
-                                                   const std::string& name) {
-  const std::size_t plain_bytes = backup_name({}).size();
+inline std::optional<std::string> cluster_suffix_of(const std::string& folder,
+                                                    const std::string& name) {
+  const std::size_t plain_bytes = backup_file_name({}).size();
   if (name.size() < plain_bytes || !name.starts_with("seshat-") || !name.ends_with(".backup") ||
-      !backup_time_from_name_us(name))
+      !parse_backup_time_us(name))
     return std::nullopt;
   if (name.size() > plain_bytes) return name.substr(25, name.size() - plain_bytes);
   Result<backup::InputFile> file = backup::InputFile::open(backup::join_path(folder, name));
@@ -59,8 +59,8 @@ inline std::optional<std::string> backup_series_of(const std::string& folder,
 // dated in the future: they come from a wrong clock and must not delay the next backup.
 inline bool has_recent_backup(const std::vector<std::string>& names, WallClock::time_point now,
                               std::chrono::seconds interval) {
-  const std::string earliest = backup_name(now - interval);
-  const std::string latest = backup_name(now);
+  const std::string earliest = backup_file_name(now - interval);
+  const std::string latest = backup_file_name(now);
   return std::ranges::any_of(
       names, [&](const std::string& name) { return name > earliest && name <= latest; });
 }
@@ -70,15 +70,15 @@ inline bool has_recent_backup(const std::vector<std::string>& names, WallClock::
 inline std::vector<std::string> sorted_oldest_first(std::vector<std::string> names,
                                                     WallClock::time_point now) {
   std::sort(names.begin(), names.end());
-  const auto future = std::upper_bound(names.begin(), names.end(), backup_name(now));
+  const auto future = std::upper_bound(names.begin(), names.end(), backup_file_name(now));
   std::rotate(names.begin(), future, names.end());
   return names;
 }
 
 // Returns the backup file to restore. If `location` is a file, that is `location` itself. If it is a
 // folder, that is its newest scheduled backup, ignoring those that began after `until_us`.
-inline Result<std::string> choose_backup(const std::string& location,
-                                         std::optional<std::uint64_t> until_us) {
+inline Result<std::string> choose_backup_to_restore(const std::string& location,
+                                                    std::optional<std::uint64_t> until_us) {
   std::error_code ignored;
   if (!backup::is_url(location) &&
       (location == "-" || !std::filesystem::is_directory(location, ignored)))
@@ -89,12 +89,12 @@ inline Result<std::string> choose_backup(const std::string& location,
     return location;
   std::map<std::string, std::string> newest;  // series -> name of its newest backup
   for (const std::string& name : *names) {
-    const auto series = backup_series_of(location, name);
-    if (series && (!until_us || backup_time_from_name_us(name) <= until_us)) newest[*series] = name;
+    const auto series = cluster_suffix_of(location, name);
+    if (series && (!until_us || parse_backup_time_us(name) <= until_us)) newest[*series] = name;
   }
   if (newest.size() == 1) return backup::join_path(location, newest.begin()->second);
   if (backup::is_url(location) && names->empty())
-    return Error{location + ": " += backup::Rclone::kNotFound};
+    return Error{location + ": " += backup::Rclone::kNotFoundMessage};
   if (newest.empty())
     return Error{location + " is a directory without backups of `seshat backup --every`" +
                  (until_us ? " from before that time" : "") + ": name a file"};
@@ -106,7 +106,7 @@ inline Result<std::string> choose_backup(const std::string& location,
 
 // Deletes the archived PostgreSQL WAL segments that are older than the backup file `oldest`. WAL
 // that other clusters wrote to the same archive is kept.
-inline Result<void> prune_archive(const std::string& archive, const std::string& oldest) {
+inline Result<void> prune_wal_archive(const std::string& archive, const std::string& oldest) {
   Result<backup::InputFile> file = backup::InputFile::open(oldest);
   if (!file) return file.error();
   std::optional<postgres::BackupOrigin> origin;
@@ -117,14 +117,14 @@ inline Result<void> prune_archive(const std::string& archive, const std::string&
         return Result<void>(Error{"the rest is not needed"});
       });
   if (!origin) return {};
-  const auto folders = postgres::node_folders(backup::join_path(archive, origin->history));
+  const auto folders = postgres::node_folders(backup::join_path(archive, origin->history_name));
   if (!folders) return folders.error();
   if (folders->empty()) return Error{archive + " has no WAL of this cluster: check --archive"};
   for (const std::string& folder : *folders) {
     const auto names = backup::list_folder(folder);
     if (!names) return names.error();
     for (const std::string& name : *names) {
-      if (postgres::segment_start(name).value_or(origin->start) >= origin->start) continue;
+      if (postgres::segment_start(name).value_or(origin->start_lsn) >= origin->start_lsn) continue;
       if (Result<void> removed = backup::remove_file(backup::join_path(folder, name)); !removed)
         return removed;
     }
@@ -135,9 +135,9 @@ inline Result<void> prune_archive(const std::string& archive, const std::string&
 }  // namespace detail
 
 // Implements `seshat backup --every`: makes regular backups in a folder and deletes old ones.
-class BackupSchedule {
+class BackupScheduler {
  public:
-  BackupSchedule(Options options, std::ostream& out, std::ostream& err)
+  BackupScheduler(Options options, std::ostream& out, std::ostream& err)
       : options_(std::move(options)),
         out_(out),
         err_(err),
@@ -151,8 +151,9 @@ class BackupSchedule {
     std::error_code ignored;
     if (!backup::is_url(folder_)) std::filesystem::create_directories(folder_, ignored);
     if (!backup::is_url(folder_) && !std::filesystem::is_directory(folder_, ignored))
-      return fail(folder_ + " is not a directory and can't be created");
-    if (const auto names = backup::list_folder(folder_); !names) return fail(names.error().text);
+      return report_failure(folder_ + " is not a directory and can't be created");
+    if (const auto names = backup::list_folder(folder_); !names)
+      return report_failure(names.error().text);
     for (;;) {
       const int code = back_up_from_any_node();
       if (options_.runs_once || code == kBadUsage) return code;
@@ -161,15 +162,15 @@ class BackupSchedule {
         std::this_thread::sleep_for(std::chrono::seconds(1));
       } while (
           Clock::now() < next_check &&
-          (code != kDone || detail::has_recent_backup(series_backups_, Clock::now(), interval_)));
+          (code != kDone || detail::has_recent_backup(own_backup_names_, Clock::now(), interval_)));
     }
   }
 
  private:
   using Clock = detail::WallClock;
 
-  [[nodiscard]] int fail(const std::string& why) const {
-    return detail::fail(options_, detail::refusal(why), out_, err_);
+  [[nodiscard]] int report_failure(const std::string& why) const {
+    return detail::report_failure(options_, detail::refused_outcome(why), out_, err_);
   }
 
   // Makes a backup if one is due, trying each known node until one succeeds, and then deletes old
@@ -183,73 +184,74 @@ class BackupSchedule {
     }
     if (code != kDone || options_.backups_to_keep == 0) return code;
     const Result<void> rotated = delete_old_backups();
-    return rotated ? kDone : fail(rotated.error().text);
+    return rotated ? kDone : report_failure(rotated.error().text);
   }
 
   // Asks the node at `options_.address` for the cluster's nodes and id, and derives the file name
-  // suffix `series_suffix_` from the id. If the ACL user may not run INFO, the id is taken from the reply
+  // suffix `cluster_suffix_` from the id. If the ACL user may not run INFO, the id is taken from the reply
   // to SESHAT.BACKUP BEGIN.
-  [[nodiscard]] detail::Answer discover_cluster() {
+  [[nodiscard]] detail::CommandOutcome discover_cluster() {
     std::unique_ptr<Client> client;
-    detail::Answer answer = detail::connect(options_, client);
-    if (answer.code != kDone) return answer;
-    if (const auto slots = client->ask({"CLUSTER", "SLOTS"}, detail::deadline_in_ms(10'000))) {
+    detail::CommandOutcome answer = detail::connect(options_, client);
+    if (answer.exit_code != kDone) return answer;
+    if (const auto slots = client->call({"CLUSTER", "SLOTS"}, detail::deadline_after_ms(10'000))) {
       for (const HostPort& node : detail::nodes_in_slots_reply(*slots)) {
         if (std::ranges::count(node_addresses_, node) == 0) node_addresses_.push_back(node);
       }
     }
-    std::string id = detail::info_field(*client, "raft", "raft_cluster_id");
+    std::string id = detail::fetch_info_field(*client, "raft", "raft_cluster_id");
     if (id.empty()) {
-      answer = detail::ask(options_, {"SESHAT.BACKUP", "BEGIN"}, client, err_);
-      id = detail::cell(answer.reply, "cluster");
+      answer = detail::call_with_retries(options_, {"SESHAT.BACKUP", "BEGIN"}, client, err_);
+      id = detail::field_as_text(answer.reply, "cluster");
     }
-    series_suffix_ = "-" + id.substr(0, 8) + (options_.without_sql ? "-keys" : "");
-    return answer.code == kDone && id.empty()
-               ? detail::refusal("the cluster is still being founded")
+    cluster_suffix_ = "-" + id.substr(0, 8) + (options_.without_sql ? "-keys" : "");
+    return answer.exit_code == kDone && id.empty()
+               ? detail::refused_outcome("the cluster is still being founded")
                : answer;
   }
 
   [[nodiscard]] int back_up_if_due() {
-    if (const detail::Answer discovered = discover_cluster(); discovered.code != kDone)
-      return detail::fail(options_, discovered, out_, err_);
+    if (const detail::CommandOutcome discovered = discover_cluster(); discovered.exit_code != kDone)
+      return detail::report_failure(options_, discovered, out_, err_);
     auto names = backup::list_folder(folder_);
-    if (!names) return fail(names.error().text);
-    series_backups_ = folder_files_ = *std::move(names);
-    std::erase_if(series_backups_, [this](const std::string& name) { return !is_in_series(name); });
-    if (detail::has_recent_backup(series_backups_, Clock::now(), interval_)) {
+    if (!names) return report_failure(names.error().text);
+    own_backup_names_ = all_file_names_ = *std::move(names);
+    std::erase_if(own_backup_names_,
+                  [this](const std::string& name) { return !has_own_cluster_suffix(name); });
+    if (detail::has_recent_backup(own_backup_names_, Clock::now(), interval_)) {
       if (options_.runs_once && !options_.json)
         out_ << "no backup is due; the newest is "
-             << backup::join_path(folder_, series_backups_.back()) << "\n";
+             << backup::join_path(folder_, own_backup_names_.back()) << "\n";
       return kDone;
     }
     BackupSummary summary;
-    const std::string name = detail::backup_name(Clock::now(), series_suffix_);
-    const detail::Answer answer =
+    const std::string name = detail::backup_file_name(Clock::now(), cluster_suffix_);
+    const detail::CommandOutcome answer =
         detail::make_backup(options_, backup::join_path(folder_, name), err_, summary);
-    if (answer.code == kDone) series_backups_.push_back(name);
+    if (answer.exit_code == kDone) own_backup_names_.push_back(name);
     return detail::report_backup_result(options_, answer, summary, out_, err_);
   }
 
   // Returns whether the file `name` is a scheduled backup with this schedule's cluster suffix.
-  [[nodiscard]] bool is_in_series(const std::string& name) const {
-    return detail::backup_series_of(folder_, name) == series_suffix_;
+  [[nodiscard]] bool has_own_cluster_suffix(const std::string& name) const {
+    return detail::cluster_suffix_of(folder_, name) == cluster_suffix_;
   }
 
   // Deletes all but the newest --keep backups, along with the separate SQL files that Seshat 1.0
   // wrote. Also deletes partial uploads older than a day and, with --archive, obsolete WAL.
   [[nodiscard]] Result<void> delete_old_backups() {
-    std::vector<std::string> old = detail::sorted_oldest_first(series_backups_, Clock::now());
+    std::vector<std::string> old = detail::sorted_oldest_first(own_backup_names_, Clock::now());
     const auto first_kept = old.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(
                                             options_.backups_to_keep, old.size()));
     const std::string oldest = *std::min_element(first_kept, old.end());
     old.erase(first_kept, old.end());
-    const std::string yesterday = detail::backup_name(Clock::now() - std::chrono::hours(24));
-    for (const std::string& name : folder_files_) {
+    const std::string yesterday = detail::backup_file_name(Clock::now() - std::chrono::hours(24));
+    for (const std::string& name : all_file_names_) {
       const std::string stem = name.substr(0, name.find('.')) + ".backup";
       const bool is_old = std::ranges::count(old, stem) != 0 &&
                           (name == stem || name == stem + std::string(backup::kSqlSuffix));
       const bool is_abandoned_upload = name == stem + std::string(backup::kPartialSuffix) &&
-                                       is_in_series(stem) && stem < yesterday;
+                                       has_own_cluster_suffix(stem) && stem < yesterday;
       if (!is_old && !is_abandoned_upload) continue;
       if (Result<void> removed = backup::remove_file(backup::join_path(folder_, name)); !removed)
         return removed;
@@ -258,7 +260,7 @@ class BackupSchedule {
     }
     if (options_.sql.archive_dir.empty() || oldest == wal_pruned_up_to_) return {};
     Result<void> pruned =
-        detail::prune_archive(options_.sql.archive_dir, backup::join_path(folder_, oldest));
+        detail::prune_wal_archive(options_.sql.archive_dir, backup::join_path(folder_, oldest));
     if (pruned) wal_pruned_up_to_ = oldest;
     return pruned;
   }
@@ -269,10 +271,10 @@ class BackupSchedule {
   const std::string folder_ = options_.argument;
   const std::chrono::seconds interval_{options_.backup_interval_secs};
   std::vector<HostPort> node_addresses_;
-  std::string series_suffix_;  // file name suffix that identifies this cluster's backups
+  std::string cluster_suffix_;  // file name suffix that identifies this cluster's backups
   // The names of all files in the backup folder, as listed before the last backup.
-  std::vector<std::string> folder_files_;
-  std::vector<std::string> series_backups_;  // file names of this cluster's backups
+  std::vector<std::string> all_file_names_;
+  std::vector<std::string> own_backup_names_;  // file names of this cluster's backups
   std::string wal_pruned_up_to_;  // a backup's name; archived WAL older than it was deleted
 };
 

@@ -127,7 +127,7 @@ struct Login {
   std::string_view password_hint =
       "set SESHAT_CLIENT_REQUIREPASS in the environment, or use --config with a file that contains "
       "client.requirepass; --user NAME logs in as another user than default";
-  std::string name = {};  // connection name shown by CLIENT LIST; empty: unnamed
+  std::string client_name = {};  // connection name shown by CLIENT LIST; empty: unnamed
 };
 
 namespace detail {
@@ -147,11 +147,12 @@ class Client {
 
   // Enables TLS; call it before connect(). The server's certificate must contain the name `host`,
   // unless that is empty. Returns an error if the files cannot be used.
-  [[nodiscard]] Result<void> use_tls(const tls::Files& files, const std::string& host) {
-    if (const auto fault = tls_context_.load(files, tls::Role::kClient, tls::Verify::kYes)) {
-      return Error{fault->key + " " + fault->path + ": " + fault->what};
+  [[nodiscard]] Result<void> enable_tls(const tls::PemFiles& files, const std::string& host) {
+    if (const auto fault =
+            tls_context_.load(files, tls::Role::kClient, tls::PeerVerification::kYes)) {
+      return Error{fault->setting_name + " " + fault->path + ": " + fault->what};
     }
-    tls_ = std::make_unique<tls::Session>(tls_context_, host);
+    tls_session_ = std::make_unique<tls::Session>(tls_context_, host);
     return {};
   }
 
@@ -167,12 +168,12 @@ class Client {
                               [&](auto handler) { asio::async_connect(socket_, found, handler); });
     if (error) return Error{detail::socket_error_text(error)};
     socket_.set_option(Tcp::no_delay(true), error);
-    if (tls_) {
-      if (Result<void> done = do_handshake(deadline); !done) return done;
+    if (tls_session_) {
+      if (Result<void> done = do_tls_handshake(deadline); !done) return done;
     }
     const Result<resp::Value> greeting = send_hello(login, deadline);
     if (!greeting) return greeting.error();
-    has_answered_ = true;
+    has_server_replied_ = true;
     if (greeting->kind != resp::Kind::kError) return {};
     constexpr std::array<std::string_view, 3> kAuthErrorPrefixes = {"NOAUTH ", "WRONGPASS ",
                                                                     "ERR invalid password"};
@@ -187,10 +188,10 @@ class Client {
   }
 
   // Returns whether the server has answered in the Redis protocol, even if connect() failed.
-  [[nodiscard]] bool has_answered() const { return has_answered_; }
+  [[nodiscard]] bool has_server_replied() const { return has_server_replied_; }
 
   // Sends a request and returns the reply, which may be an error reply.
-  [[nodiscard]] Result<resp::Value> ask(const std::vector<std::string>& words, Deadline deadline) {
+  [[nodiscard]] Result<resp::Value> call(const std::vector<std::string>& words, Deadline deadline) {
     const std::vector<std::string_view> args(words.begin(), words.end());
     std::string request;
     resp::append_command(request, args);
@@ -204,8 +205,9 @@ class Client {
   [[nodiscard]] Result<std::vector<resp::Value>> send_pipeline(std::string requests,
                                                                std::size_t count,
                                                                Deadline deadline) {
-    if (tls_ && !tls_->seal(requests)) return Error{tls_->problem()};
-    if (Result<void> sent = send(requests, deadline); !sent) return sent.error();
+    if (tls_session_ && !tls_session_->encrypt(requests))
+      return Error{tls_session_->failure_reason()};
+    if (Result<void> sent = send_bytes(requests, deadline); !sent) return sent.error();
     std::vector<resp::Value> replies;
     while (replies.size() < count) {
       Result<resp::Value> reply = read_reply(deadline);
@@ -217,7 +219,7 @@ class Client {
 
   // Waits up to `wait_ms` for raw bytes, such as a replication stream, and appends them to `into`.
   // Receiving nothing is not an error.
-  [[nodiscard]] Result<void> receive(std::string& into, int wait_ms) {
+  [[nodiscard]] Result<void> receive_raw_bytes(std::string& into, int wait_ms) {
     pollfd ready{socket_.native_handle(), POLLIN, 0};
     if (parsed_bytes_ == input_.size() && ::poll(&ready, 1, wait_ms) > 0) {
       if (Result<void> read = read_more(Deadline::clock::now() + std::chrono::minutes(1)); !read)
@@ -252,13 +254,13 @@ class Client {
     // Any user other than "default" needs AUTH, even without a password.
     const bool logs_in = !login.password.empty() || login.user != "default";
     if (logs_in) hello.insert(hello.end(), {"AUTH", login.user, login.password});
-    if (!login.name.empty()) hello.insert(hello.end(), {"SETNAME", login.name});
-    Result<resp::Value> greeting = ask(hello, deadline);
+    if (!login.client_name.empty()) hello.insert(hello.end(), {"SETNAME", login.client_name});
+    Result<resp::Value> greeting = call(hello, deadline);
     const bool lacks_hello = greeting && greeting->kind == resp::Kind::kError &&
                              greeting->text.starts_with("ERR unknown command");
     if (!lacks_hello) return greeting;
-    return login.password.empty() ? ask({"PING"}, deadline)
-                                  : ask({"AUTH", login.password}, deadline);
+    return login.password.empty() ? call({"PING"}, deadline)
+                                  : call({"AUTH", login.password}, deadline);
   }
 
   [[nodiscard]] Result<resp::Value> read_reply(Deadline deadline) {
@@ -273,11 +275,12 @@ class Client {
     }
   }
 
-  [[nodiscard]] Result<void> do_handshake(Deadline deadline) {
+  [[nodiscard]] Result<void> do_tls_handshake(Deadline deadline) {
     std::size_t end = 0;
-    (void)tls_->open({}, input_, end);  // empty input makes TLS start the handshake
-    while (!tls_->is_established()) {
-      if (Result<void> sent = send(tls_->output(), deadline); !sent) return sent;
+    (void)tls_session_->decrypt({}, input_, end);  // empty input makes TLS start the handshake
+    while (!tls_session_->is_established()) {
+      if (Result<void> sent = send_bytes(tls_session_->pending_output(), deadline); !sent)
+        return sent;
       if (Result<void> read = read_more(deadline); !read) {
         return Error{"no TLS connection: " + read.error().text};
       }
@@ -285,7 +288,7 @@ class Client {
     return {};
   }
 
-  [[nodiscard]] Result<void> send(std::string& bytes, Deadline deadline) {
+  [[nodiscard]] Result<void> send_bytes(std::string& bytes, Deadline deadline) {
     const asio::error_code error = run_with_deadline(
         deadline, [&](auto handler) { asio::async_write(socket_, asio::buffer(bytes), handler); });
     if (error) return Error{detail::socket_error_text(error)};
@@ -306,14 +309,14 @@ class Client {
                               });
     });
     if (error) return Error{detail::socket_error_text(error)};
-    if (!tls_) {
+    if (!tls_session_) {
       input_.append(bytes.data(), size);
       return {};
     }
     std::size_t end = input_.size();
-    const tls::Session::Status status = tls_->open({bytes.data(), size}, input_, end);
+    const tls::Session::Status status = tls_session_->decrypt({bytes.data(), size}, input_, end);
     input_.resize(end);
-    if (status == tls::Session::Status::kFailed) return Error{tls_->problem()};
+    if (status == tls::Session::Status::kFailed) return Error{tls_session_->failure_reason()};
     return {};
   }
 
@@ -325,8 +328,8 @@ class Client {
   // it allocates memory only for bytes that have arrived.
   resp::ReplyParser parser_{resp::Limits::none()};
   tls::Context tls_context_;
-  std::unique_ptr<tls::Session> tls_;  // null: no TLS
-  bool has_answered_ = false;
+  std::unique_ptr<tls::Session> tls_session_;  // null: no TLS
+  bool has_server_replied_ = false;
 };
 
 // The parsed arguments and flags of a subcommand.
@@ -339,7 +342,7 @@ struct Options {
   std::string user = "default";
   std::string password;  // empty: no password
   // The certificate, key and CA files for connecting with TLS; nullopt: no TLS.
-  std::optional<tls::Files> tls = std::nullopt;
+  std::optional<tls::PemFiles> tls = std::nullopt;
   // Whether the server's certificate must contain the host name. Loopback addresses are exempt.
   bool verifies_host_name = false;
   // Whether --force was given.
@@ -362,8 +365,8 @@ struct Options {
   std::uint64_t backup_interval_secs = 0;  // interval between backups; 0: make only one
   std::uint64_t backups_to_keep = 0;       // number of backups to keep; 0: all
   std::string data_dir;                    // data directory of the new cluster
-  std::uint64_t id = 1;                    // node id of the new cluster's only node
-  std::uint64_t shards = 0;                // number of shards of the new cluster; 0: not given
+  std::uint64_t node_id = 1;               // node id of the new cluster's only node
+  std::uint64_t shard_count = 0;           // number of shards of the new cluster; 0: not given
   bool targets_running_cluster = false;    // --into: write to the running cluster at `address`
   // The target database of an import; nullopt: each key keeps its database number.
   std::optional<std::uint16_t> target_database = {};
@@ -378,20 +381,20 @@ struct Options {
   bool runs_once = false;                    // --once: make a backup if one is due, then exit
   std::vector<HostPort> fallback_addresses;  // fallback nodes for scheduled backups
   ServerUrl source;                          // the server that `seshat import` copies from
-  tls::Files source_tls = {                  // TLS files for a rediss:// source
+  tls::PemFiles source_tls = {               // TLS files for a rediss:// source
       {"--tls-cert-file", {}},
       {"--tls-key-file", {}},
       {"--tls-ca-file", {}}};
-  std::uint64_t timeout_ms = 10'000;         // how long to retry while the cluster is not ready
-  std::uint64_t answer_timeout_ms = 60'000;  // how long to wait for one reply
+  std::uint64_t retry_timeout_ms = 10'000;  // how long to retry while the cluster is not ready
+  std::uint64_t reply_timeout_ms = 60'000;  // how long to wait for one reply
 };
 
 namespace detail {
 
 // The outcome of a request or other operation: an exit code, with an error message or a reply.
-struct Answer {
-  ExitCode code = kNotReachable;
-  std::string problem = {};  // error message for the user; empty if `code` is kDone
+struct CommandOutcome {
+  ExitCode exit_code = kNotReachable;
+  std::string error_message = {};  // error message for the user; empty if `code` is kDone
   resp::Value reply = {};
 };
 
@@ -417,13 +420,14 @@ inline bool is_empty_member_list(const resp::Value& reply) {
 // Retrying is then safe even for requests that change the cluster.
 inline bool is_temporary_failure(const resp::Value& reply) {
   if (reply.kind != resp::Kind::kError) return is_empty_member_list(reply);
-  constexpr std::array<std::string_view, 5> kCodes = {"LOADING", "MOVED", "CLUSTERDOWN", "TRYAGAIN",
-                                                      "INPROGRESS"};
-  return std::ranges::find(kCodes, error_code_of(reply)) != kCodes.end();
+  constexpr std::array<std::string_view, 5> kRetryableErrorCodes = {
+      "LOADING", "MOVED", "CLUSTERDOWN", "TRYAGAIN", "INPROGRESS"};
+  return std::ranges::find(kRetryableErrorCodes, error_code_of(reply)) !=
+         kRetryableErrorCodes.end();
 }
 
 // Returns the RESP command and arguments that the subcommand sends to a node.
-inline std::vector<std::string> request_words(const Options& options) {
+inline std::vector<std::string> build_request(const Options& options) {
   std::vector<std::string> words = {std::string(options.subcommand->command)};
   if (!options.argument.empty()) words.push_back(options.argument);
   if (options.force) words.emplace_back("FORCE");
@@ -432,7 +436,7 @@ inline std::vector<std::string> request_words(const Options& options) {
 }
 
 // Turns an error reply into a message for the user, without codes such as ERR or TRYAGAIN.
-inline std::string user_error_text(const std::string& error, const std::string& address) {
+inline std::string error_text_for_user(const std::string& error, const std::string& address) {
   if (error.starts_with("ERR unknown command")) {
     return "the server at " + address +
            " does not know this command; it is not Seshat, or an older version";
@@ -445,7 +449,7 @@ inline std::string user_error_text(const std::string& error, const std::string& 
 }
 
 // Returns the time that is `ms` milliseconds from now.
-inline Deadline deadline_in_ms(std::uint64_t ms) {
+inline Deadline deadline_after_ms(std::uint64_t ms) {
   return SteadyClock::now() + std::chrono::milliseconds(ms);
 }
 
@@ -458,7 +462,7 @@ inline HostPort address_to_dial(HostPort address) {
 
 // Returns the TLS files for connecting to a node whose [client] settings are `client`. If the
 // settings name no CA file, the node's own certificate is trusted instead.
-inline tls::Files tls_files(const Config::Client& client) {
+inline tls::PemFiles tls_files(const Config::Client& client) {
   const std::string& authority =
       client.tls_ca_file.empty() ? client.tls_cert_file : client.tls_ca_file;
   return {{"client.tls_cert_file", client.tls_cert_file},
@@ -474,10 +478,10 @@ inline std::string expected_certificate_host(const HostPort& address) {
 
 // Connects and logs in to the node at `options.address`, replacing `client` with the new
 // connection. The result has an exit code and any error, but no reply.
-inline Answer connect(const Options& options, std::unique_ptr<Client>& client) {
+inline CommandOutcome connect(const Options& options, std::unique_ptr<Client>& client) {
   client = std::make_unique<Client>();
   if (options.tls) {
-    const Result<void> ready = client->use_tls(
+    const Result<void> ready = client->enable_tls(
         *options.tls, options.verifies_host_name ? expected_certificate_host(options.address) : "");
     if (!ready) return {kBadUsage, ready.error().text};
   }
@@ -485,10 +489,11 @@ inline Answer connect(const Options& options, std::unique_ptr<Client>& client) {
   // Give the connection a name that marks it as an admin tool, so that the admin web page does not
   // list it as a client. `seshat trace` stays unnamed, because it runs the user's own command.
   if (options.subcommand != nullptr && !options.subcommand->takes_command) {
-    login.name = std::string(kToolClientNamePrefix).append(options.subcommand->name);
+    login.client_name = std::string(kToolClientNamePrefix).append(options.subcommand->name);
   }
   const Result<void> reached = client->connect(
-      options.address, deadline_in_ms(std::max<std::uint64_t>(options.timeout_ms, 1000)), login);
+      options.address, deadline_after_ms(std::max<std::uint64_t>(options.retry_timeout_ms, 1000)),
+      login);
   if (reached) return {kDone};
   return {kNotReachable, "can't reach a node at " +
                              join_address(options.address.host, options.address.port) + ": " +
@@ -497,33 +502,34 @@ inline Answer connect(const Options& options, std::unique_ptr<Client>& client) {
                              " HOST:PORT names another node"};
 }
 
-inline Answer request_once(const Options& options, const std::vector<std::string>& words,
-                           std::unique_ptr<Client>& client) {
+inline CommandOutcome connect_and_call(const Options& options,
+                                       const std::vector<std::string>& words,
+                                       std::unique_ptr<Client>& client) {
   const std::string address = join_address(options.address.host, options.address.port);
-  Answer answer = connect(options, client);
-  if (answer.code != kDone) return answer;
-  answer.code = kNotReachable;
+  CommandOutcome answer = connect(options, client);
+  if (answer.exit_code != kDone) return answer;
+  answer.exit_code = kNotReachable;
   constexpr std::uint64_t kDayMs = 86'400'000;
   const bool is_long_running = options.subcommand != nullptr && options.subcommand->is_long_running;
   Result<resp::Value> reply =
-      client->ask(words, deadline_in_ms(is_long_running ? kDayMs : options.answer_timeout_ms));
+      client->call(words, deadline_after_ms(is_long_running ? kDayMs : options.reply_timeout_ms));
   if (!reply) {
-    answer.problem = "no answer from " + address + ": " + reply.error().text;
+    answer.error_message = "no answer from " + address + ": " + reply.error().text;
     if (!options.subcommand->success_message.empty()) {
-      answer.code = kInProgress;
-      answer.problem +=
+      answer.exit_code = kInProgress;
+      answer.error_message +=
           "; it may or may not have been done, see `seshat status` and `seshat members`";
     }
     return answer;
   }
   if (reply->kind == resp::Kind::kError) {
-    answer.code = error_code_of(*reply) == "INPROGRESS" ? kInProgress : kRefused;
-    answer.problem = user_error_text(reply->text, address);
+    answer.exit_code = error_code_of(*reply) == "INPROGRESS" ? kInProgress : kRefused;
+    answer.error_message = error_text_for_user(reply->text, address);
   } else if (is_empty_member_list(*reply)) {
-    answer.code = kRefused;
-    answer.problem = kNoMembersYetMessage;
+    answer.exit_code = kRefused;
+    answer.error_message = kNoMembersYetMessage;
   } else {
-    answer.code = kDone;
+    answer.exit_code = kDone;
   }
   answer.reply = *std::move(reply);
   return answer;
@@ -531,32 +537,34 @@ inline Answer request_once(const Options& options, const std::vector<std::string
 
 // Sends a request, and retries it while the cluster is not ready. Afterwards, `client` is connected
 // to the node that answered.
-inline Answer ask(const Options& options, const std::vector<std::string>& words,
-                  std::unique_ptr<Client>& client, std::ostream& err) {
-  const Deadline deadline = deadline_in_ms(options.timeout_ms);
-  const std::string timeout_text = std::to_string(options.timeout_ms / 1000) + " s";
+inline CommandOutcome call_with_retries(const Options& options,
+                                        const std::vector<std::string>& words,
+                                        std::unique_ptr<Client>& client, std::ostream& err) {
+  const Deadline deadline = deadline_after_ms(options.retry_timeout_ms);
+  const std::string timeout_text = std::to_string(options.retry_timeout_ms / 1000) + " s";
   auto wait = kMinRetryDelay;
   bool has_reported_retry = false;
   bool request_may_take_effect = false;
   for (;;) {
-    Answer answer = request_once(options, words, client);
-    if (answer.code == kDone) return answer;
-    request_may_take_effect = request_may_take_effect || answer.code == kInProgress;
+    CommandOutcome answer = connect_and_call(options, words, client);
+    if (answer.exit_code == kDone) return answer;
+    request_may_take_effect = request_may_take_effect || answer.exit_code == kInProgress;
     const bool is_timed_out = SteadyClock::now() + wait > deadline;
     if (!is_temporary_failure(answer.reply) || is_timed_out) {
       const bool mentions_unknown_outcome =
-          answer.code == kInProgress && answer.reply.kind != resp::Kind::kError;
-      if (request_may_take_effect) answer.code = kInProgress;
+          answer.exit_code == kInProgress && answer.reply.kind != resp::Kind::kError;
+      if (request_may_take_effect) answer.exit_code = kInProgress;
       if (request_may_take_effect && !mentions_unknown_outcome)
-        answer.problem += "; it may still happen";
+        answer.error_message += "; it may still happen";
       if (is_temporary_failure(answer.reply)) {
-        answer.problem += "; gave up after " + timeout_text +
-                          "; see the node's log, or wait longer with --timeout SECONDS";
+        answer.error_message += "; gave up after " + timeout_text +
+                                "; see the node's log, or wait longer with --timeout SECONDS";
       }
       return answer;
     }
     if (!has_reported_retry)
-      err << "seshat: " << answer.problem << "; trying again for up to " << timeout_text << "\n";
+      err << "seshat: " << answer.error_message << "; trying again for up to " << timeout_text
+          << "\n";
     has_reported_retry = true;
     std::this_thread::sleep_for(wait);
     wait = std::min(2 * wait, kMaxRetryDelay);
@@ -566,7 +574,7 @@ inline Answer ask(const Options& options, const std::vector<std::string>& words,
 // ---- Replies ------------------------------------------------------------------------------------
 
 // Returns the value of the key `name` in a RESP map, or null if the key is missing.
-inline const resp::Value* field(const resp::Value& map, std::string_view name) {
+inline const resp::Value* find_field(const resp::Value& map, std::string_view name) {
   for (std::size_t i = 0; i + 1 < map.elements.size(); i += 2) {
     if (map.elements[i].text == name) return &map.elements[i + 1];
   }
@@ -575,8 +583,8 @@ inline const resp::Value* field(const resp::Value& map, std::string_view name) {
 
 // Returns the field `name` of a map reply as text for a table cell. The text is empty if the field
 // is null or missing (an older node may not send it).
-inline std::string cell(const resp::Value& map, std::string_view name) {
-  const resp::Value* value = field(map, name);
+inline std::string field_as_text(const resp::Value& map, std::string_view name) {
+  const resp::Value* value = find_field(map, name);
   if (value == nullptr || value->kind == resp::Kind::kNull) return {};
   if (value->kind == resp::Kind::kInteger) return std::to_string(value->integer);
   if (value->kind == resp::Kind::kBoolean) return value->integer != 0 ? "yes" : "no";
@@ -584,8 +592,8 @@ inline std::string cell(const resp::Value& map, std::string_view name) {
 }
 
 // Returns the field `name` of a RESP map, or nullopt unless it is a non-negative integer.
-inline std::optional<std::uint64_t> number(const resp::Value& map, std::string_view name) {
-  const resp::Value* value = field(map, name);
+inline std::optional<std::uint64_t> field_as_number(const resp::Value& map, std::string_view name) {
+  const resp::Value* value = find_field(map, name);
   if (value == nullptr || value->kind != resp::Kind::kInteger || value->integer < 0) {
     return std::nullopt;
   }
@@ -593,8 +601,8 @@ inline std::optional<std::uint64_t> number(const resp::Value& map, std::string_v
 }
 
 // Returns one field of INFO, or an empty string if the node does not report it.
-inline std::string info_field(Client& client, const char* section, const std::string& name) {
-  const Result<resp::Value> info = client.ask({"INFO", section}, deadline_in_ms(10'000));
+inline std::string fetch_info_field(Client& client, const char* section, const std::string& name) {
+  const Result<resp::Value> info = client.call({"INFO", section}, deadline_after_ms(10'000));
   if (!info) return {};
   for (const std::string_view line : split(info->text, "\r\n")) {
     if (line.starts_with(name + ":")) return std::string(line.substr(name.size() + 1));
@@ -618,16 +626,16 @@ inline std::vector<HostPort> nodes_in_slots_reply(const resp::Value& slots) {
 }
 
 // Prints the error message in `answer`, and returns the exit code in `answer`.
-inline int fail(const Options& options, const Answer& answer, std::ostream& out,
-                std::ostream& err) {
+inline int report_failure(const Options& options, const CommandOutcome& answer, std::ostream& out,
+                          std::ostream& err) {
   if (options.json) {
     out << json_line({{"ok", false},
-                      {"exit_code", static_cast<std::uint64_t>(answer.code)},
-                      {"error", answer.problem}})
+                      {"exit_code", static_cast<std::uint64_t>(answer.exit_code)},
+                      {"error", answer.error_message}})
         << std::flush;
   }
-  err << "seshat: " << answer.problem << "\n";
-  return answer.code;
+  err << "seshat: " << answer.error_message << "\n";
+  return answer.exit_code;
 }
 
 }  // namespace detail

@@ -94,8 +94,8 @@ namespace seshat::cli {
 
 // Measures free space and fsync latency by writing a few blocks to a temporary file in `dir`. If
 // `dir` does not exist, its nearest existing ancestor is used.
-[[nodiscard]] inline DiskFacts measure_disk(const std::string& dir) {
-  DiskFacts disk;
+[[nodiscard]] inline DiskProbeResult measure_disk(const std::string& dir) {
+  DiskProbeResult disk;
   std::error_code error;
   std::filesystem::path path = std::filesystem::absolute(dir, error);
   while (!std::filesystem::exists(path, error) && path.has_relative_path()) {
@@ -131,9 +131,9 @@ namespace seshat::cli {
 }
 
 // Tries to listen on `addr`, the value of the setting `key`, and returns the outcome.
-[[nodiscard]] inline PortFacts try_listen(std::string_view key, const std::string& addr) {
+[[nodiscard]] inline PortProbeResult try_listen(std::string_view key, const std::string& addr) {
   using Tcp = asio::ip::tcp;
-  PortFacts port{key, addr, {}};
+  PortProbeResult port{key, addr, {}};
   const std::optional<HostPort> address = split_address(addr);
   if (!address) return port;  // check_settings() reports invalid addresses
   asio::io_context io;
@@ -154,12 +154,13 @@ namespace seshat::cli {
 // Runs the checks of `seshat doctor` and collects their findings.
 class Doctor {
  public:
-  explicit Doctor(const Settings& settings) : settings_(settings), config_(settings.line.config) {}
+  explicit Doctor(const Settings& settings)
+      : settings_(settings), config_(settings.command_line.config) {}
 
   // Runs all checks of `seshat doctor`, and returns their results.
-  [[nodiscard]] Findings examine() {
+  [[nodiscard]] Findings run_checks() {
     local_node_.id = NodeId{config_.node.id};
-    local_node_.joins = config_.joins() || config_.cluster.auto_join;
+    local_node_.is_joining = config_.has_join_address() || config_.cluster.auto_join;
     is_access_denied_ = is_access_denied(config_.node.data_dir);
     is_node_running_ = !is_access_denied_ && is_data_dir_locked(config_.node.data_dir);
     check_settings();
@@ -172,7 +173,7 @@ class Doctor {
     check_machine();
     return std::move(findings_);
   }
-  // Returns a description of each check that examine() has run.
+  // Returns a description of each check that run_checks() has run.
   [[nodiscard]] const std::vector<std::string>& completed_checks() const {
     return completed_checks_;
   }
@@ -186,10 +187,10 @@ class Doctor {
 
   void check_settings() {
     completed_checks_.emplace_back("the settings, and the files that they name");
-    for (const Problem& problem : settings_.line.problems) {
+    for (const Problem& problem : settings_.command_line.problems) {
       findings_.push_back({Severity::kProblem, problem.text(), "correct this setting"});
     }
-    for (const Problem& warning : settings_.line.warnings) {
+    for (const Problem& warning : settings_.command_line.warnings) {
       findings_.push_back({Severity::kWarning, warning.text()});
     }
   }
@@ -198,17 +199,18 @@ class Doctor {
   void check_machine() {
     if (!is_access_denied_) {
       completed_checks_.emplace_back("the disk: free space, and the time of an fsync");
-      add_findings(check(measure_disk(config_.node.data_dir), config_));
+      add_findings(diagnose(measure_disk(config_.node.data_dir), config_));
     }
     completed_checks_.emplace_back("the limit of open files, and the clock");
     add_findings(check_file_limit(
-        reserve_files(config_, config_.limits.max_concurrent_client_connections), config_));
+        reserve_client_descriptors(config_, config_.limits.max_concurrent_client_connections),
+        config_));
 #if __has_include(<sys/timex.h>)
     timex clock{};
     const int state = ntp_adjtime(&clock);
-    if (state >= 0) clock_facts_.is_synchronized = state != TIME_ERROR;
+    if (state >= 0) clock_probe_result_.is_synchronized = state != TIME_ERROR;
 #endif
-    add_findings(check(clock_facts_));
+    add_findings(diagnose(clock_probe_result_));
   }
 
   // ---- The data directory
@@ -238,23 +240,25 @@ class Doctor {
           {Severity::kNote, config_.node.data_dir + " contains no data: this is a new node"});
       return;
     }
-    const Result<StoppedNode> node = examine_stopped_node(config_.node.data_dir);
+    const Result<StoppedNodeSummary> node = examine_stopped_node(config_.node.data_dir);
     completed_checks_.push_back("the data in " + config_.node.data_dir);
-    add_findings(check(node, config_));
+    add_findings(diagnose(node, config_));
     if (!node) return;
     local_node_.cluster_id = node->identity.cluster_id;
     local_node_.incarnation = node->identity.incarnation;
-    local_node_.joins = node->identity.origin.joins() && node->identity.cluster_id.empty();
+    local_node_.is_joining =
+        node->identity.origin.has_join_address() && node->identity.cluster_id.empty();
     members_ = node->membership.members;
   }
 
   void check_postgres() {
     if (!config_.sql.enabled) return;
-    const std::uint32_t major = postgres::data_directory_major(config_.node.data_dir + "/sql/data");
+    const std::uint32_t major =
+        postgres::data_directory_version(config_.node.data_dir + "/sql/data");
     const auto found = postgres::find_installation(config_.sql.postgres_dir, major);
     if (!found) return add_findings({{Severity::kProblem, found.error().text}});
-    completed_checks_.push_back("PostgreSQL " + found->version + " in " + found->bin);
-    const auto account = postgres::find_account(config_.sql.user);
+    completed_checks_.push_back("PostgreSQL " + found->version + " in " + found->bin_dir);
+    const auto account = postgres::find_postgres_account(config_.sql.user);
     if (!account) return add_findings({{Severity::kProblem, account.error().text}});
     const Result<std::string> settings_error = postgres::check_settings(config_);
     if (!settings_error) return add_findings({{Severity::kWarning, settings_error.error().text}});
@@ -270,10 +274,10 @@ class Doctor {
                                ? send_request(config_.node.client_addr, {"SESHAT.SQL", "STATUS"})
                                : Error{}) {
       for (const resp::Value& node : nodes->elements) {
-        const std::string problem = detail::cell(node, "problem");
+        const std::string problem = detail::field_as_text(node, "problem");
         if (problem.find("sql.archive_dir") != problem.npos)
-          return add_findings(
-              {{Severity::kProblem, "node " + detail::cell(node, "node") + ": " + problem}});
+          return add_findings({{Severity::kProblem,
+                                "node " + detail::field_as_text(node, "node") + ": " + problem}});
       }
     }
     const Result<ArchiveReport> report = check_archive(config_.sql.archive_dir);
@@ -286,21 +290,21 @@ class Doctor {
     if (is_node_running_ || is_access_denied_) return;
     completed_checks_.emplace_back("whether the node's ports are free");
     if (!config_.client.tls_only)
-      add_findings(check(try_listen("node.client_addr", config_.node.client_addr)));
+      add_findings(diagnose(try_listen("node.client_addr", config_.node.client_addr)));
     const auto address = split_address(config_.node.client_addr);
     if (config_.client.tls_port != 0 && address) {
       const auto port = static_cast<std::uint16_t>(config_.client.tls_port);
-      add_findings(check(try_listen("client.tls_port", join_address(address->host, port))));
+      add_findings(diagnose(try_listen("client.tls_port", join_address(address->host, port))));
     }
     if (config_.listens_for_peers()) {
-      add_findings(check(try_listen("node.internal_addr", config_.node.internal_addr)));
+      add_findings(diagnose(try_listen("node.internal_addr", config_.node.internal_addr)));
     }
     if (config_.sql.enabled) {
-      add_findings(check(try_listen("sql.addr", config_.sql.addr)));
-      add_findings(check(try_listen("sql.replica_addr", config_.sql.replica_addr)));
+      add_findings(diagnose(try_listen("sql.addr", config_.sql.addr)));
+      add_findings(diagnose(try_listen("sql.replica_addr", config_.sql.replica_addr)));
     }
-    if (!kHasHttp || config_.admin.may_change_port()) return;
-    Findings http = check(try_listen("admin.http_addr", config_.admin.http_addr));
+    if (!kHasHttp || config_.admin.can_use_fallback_port()) return;
+    Findings http = diagnose(try_listen("admin.http_addr", config_.admin.http_addr));
     // A busy default HTTP port is only a warning, because the node then starts without metrics.
     const bool is_default = config_.admin.http_addr == Config().admin.http_addr;
     for (Finding& finding : http) {
@@ -317,7 +321,7 @@ class Doctor {
         members_[NodeId{member.id}].addr = member.addr;
       }
     }
-    std::vector<PeerFacts> peers;
+    std::vector<PeerProbeResult> peers;
     std::vector<std::string> client_addrs;
     for (const auto& [id, info] : members_) {
       if (id == local_node_.id || info.state == MemberState::kRemoved) continue;
@@ -328,7 +332,7 @@ class Doctor {
            {}});
       client_addrs.push_back(info.client_addr);
     }
-    if (peers.empty() && local_node_.joins && config_.joins()) {
+    if (peers.empty() && local_node_.is_joining && config_.has_join_address()) {
       peers.push_back({{}, config_.cluster.join_addr, {}});
       client_addrs.emplace_back();
     }
@@ -336,9 +340,9 @@ class Doctor {
     completed_checks_.emplace_back("the other nodes: whether they answer and accept this one");
     probe_peers(peers);
     for (std::size_t i = 0; i < peers.size(); ++i) {
-      if (peers[i].error.empty()) query_client_port(peers[i], client_addrs[i]);
+      if (peers[i].error.empty()) query_time_and_members(peers[i], client_addrs[i]);
     }
-    add_findings(check(peers, local_node_));
+    add_findings(diagnose(peers, local_node_));
   }
 
   // Reports a problem if the running node knows no leader. This also reveals faults that the other
@@ -362,13 +366,13 @@ class Doctor {
 
   // Fills `members_` from the local node's reply to SESHAT.MEMBERS.
   void record_members(const resp::Value& members) {
-    local_node_.joins = false;
+    local_node_.is_joining = false;
     for (const resp::Value& member : members.elements) {
       NodeInfo info;
-      info.id = NodeId{detail::number(member, "id").value_or(0)};
-      info.addr = detail::cell(member, "addr");
-      info.client_addr = detail::cell(member, "client-addr");
-      if (detail::cell(member, "state") == "removed") info.state = MemberState::kRemoved;
+      info.id = NodeId{detail::field_as_number(member, "id").value_or(0)};
+      info.addr = detail::field_as_text(member, "addr");
+      info.client_addr = detail::field_as_text(member, "client-addr");
+      if (detail::field_as_text(member, "state") == "removed") info.state = MemberState::kRemoved;
       members_[info.id] = std::move(info);
     }
   }
@@ -381,7 +385,7 @@ class Doctor {
     Client client;
     const Config::Client& settings = config_.client;
     if (settings.tls_only) {
-      const Result<void> ready = client.use_tls(detail::tls_files(settings), "");
+      const Result<void> ready = client.enable_tls(detail::tls_files(settings), "");
       if (!ready) return ready.error();
       to.port = static_cast<std::uint16_t>(settings.tls_port);
     }
@@ -391,8 +395,8 @@ class Doctor {
     }
     // Depending on client.mode, a node refuses CLUSTER INFO until the client has sent CLUSTER
     // SLOTS.
-    if (words[0] == "CLUSTER") (void)client.ask({"CLUSTER", "SLOTS"}, deadline);
-    Result<resp::Value> reply = client.ask(words, deadline);
+    if (words[0] == "CLUSTER") (void)client.call({"CLUSTER", "SLOTS"}, deadline);
+    Result<resp::Value> reply = client.call(words, deadline);
     if (reply && reply->kind == resp::Kind::kError) return Error{reply->text};
     return reply;
   }
@@ -400,24 +404,24 @@ class Doctor {
   // Sends an empty RPC to each peer, and records the outcome in `peers`. The reply shows whether
   // the address, the certificates and the secret are right, and whether the peer belongs to the
   // same cluster.
-  void probe_peers(std::vector<PeerFacts>& peers) const {
-    Calls calls;
+  void probe_peers(std::vector<PeerProbeResult>& peers) const {
+    MultiNodeCall calls;
     calls.request.from = local_node_.id;
     calls.request.cluster_id = local_node_.cluster_id;
-    for (const PeerFacts& peer : peers) calls.addrs.push_back(peer.addr);
+    for (const PeerProbeResult& peer : peers) calls.addrs.push_back(peer.addr);
     const std::vector<Result<CallReply>> replies = call_nodes(calls, settings_.credentials.peers);
     for (std::size_t i = 0; i < peers.size(); ++i) {
       if (!replies[i]) peers[i].error = replies[i].error().text;
-      peers[i].is_in_other_cluster = replies[i] &&
-                                     replies[i]->status == CallStatus::kWrongCluster &&
-                                     !is_node_running_ && !is_access_denied_ && !local_node_.joins;
+      peers[i].is_in_other_cluster =
+          replies[i] && replies[i]->status == CallStatus::kWrongCluster && !is_node_running_ &&
+          !is_access_denied_ && !local_node_.is_joining;
     }
   }
 
   // Asks a peer, on its client port, for its time and for this node's entry in its member list.
   // Failures are ignored, because a node need not accept clients from other machines.
-  void query_client_port(PeerFacts& peer, const std::string& client_addr) {
-    const auto now_ms = [] { return static_cast<std::int64_t>(LeaderClock::wall_ms()); };
+  void query_time_and_members(PeerProbeResult& peer, const std::string& client_addr) {
+    const auto now_ms = [] { return static_cast<std::int64_t>(LeaderClock::system_time_ms()); };
     const std::int64_t began_ms = now_ms();
     const Result<resp::Value> time = send_request(client_addr, {"TIME"});
     const std::int64_t ended_ms = now_ms();
@@ -425,15 +429,16 @@ class Doctor {
     const auto seconds = resp::parse_integer(time->elements[0].text);
     const auto micros = resp::parse_integer(time->elements[1].text);
     if (!seconds || !micros) return;
-    clock_facts_.peer_clocks.push_back(
+    clock_probe_result_.peer_clocks.push_back(
         {client_addr, *seconds * 1000 + *micros / 1000 - ended_ms,
          static_cast<std::uint64_t>(std::max<std::int64_t>(ended_ms - began_ms, 0))});
     const Result<resp::Value> members = send_request(client_addr, {"SESHAT.MEMBERS"});
     if (!members || members->elements.empty()) return;
-    peer.self.emplace();
+    peer.local_node_entry.emplace();
     for (const resp::Value& member : members->elements) {
-      if (detail::number(member, "id") != local_node_.id.value) continue;
-      peer.self = {detail::cell(member, "state"), detail::cell(member, "incarnation")};
+      if (detail::field_as_number(member, "id") != local_node_.id.value) continue;
+      peer.local_node_entry = {detail::field_as_text(member, "state"),
+                               detail::field_as_text(member, "incarnation")};
     }
   }
 
@@ -443,19 +448,19 @@ class Doctor {
   std::vector<std::string> completed_checks_;
   bool is_node_running_ = false;
   bool is_access_denied_ = false;  // the current OS user can't access the data directory
-  LocalNodeFacts local_node_;
+  LocalNodeInfo local_node_;
   std::map<NodeId, NodeInfo> members_;
-  ClockFacts clock_facts_;
+  ClockProbeResult clock_probe_result_;
 };
 
 // Runs `seshat doctor`, and returns the exit code. `arguments` are the flags with which the node is
 // started.
-[[nodiscard]] inline int doctor(const Arguments& arguments, const Environment& environment,
-                                std::ostream& out) {
+[[nodiscard]] inline int run_doctor(const Arguments& arguments, const Environment& environment,
+                                    std::ostream& out) {
   const Settings settings = load_server_settings(arguments, environment);
   Doctor examiner(settings);
-  const Findings findings = examiner.examine();
-  out << text_of(findings, examiner.completed_checks());
+  const Findings findings = examiner.run_checks();
+  out << format_doctor_report(findings, examiner.completed_checks());
   const bool has_problem = std::ranges::any_of(
       findings, [](const Finding& finding) { return finding.severity == Severity::kProblem; });
   return has_problem ? kRefused : kDone;

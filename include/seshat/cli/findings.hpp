@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cli/findings.hpp - what `seshat doctor` concludes from its measurements, and what to do.
 //
-//   DiskFacts, ClockFacts, ... ── check() ──> Finding { severity, what, advice }
+//   DiskProbeResult, ClockProbeResult, ... ── diagnose() ──> Finding { severity, what, advice }
 //   PROBLEM  the disk of /data has 100.0MB left; below 536.8MB, nodes refuse new data
 //            -> free some space: delete keys, or enlarge the disk
 //
@@ -40,20 +40,21 @@ enum class Severity : std::uint8_t {
 // One result of the checks of `seshat doctor`.
 struct Finding {
   Severity severity;
-  std::string what;         // description of the finding, for the user
+  std::string description;  // description of the finding, for the user
   std::string advice = {};  // how to fix the problem; may be empty
 };
 using Findings = std::vector<Finding>;
 
 // Formats the report of `seshat doctor`: the findings with their advice, worst first, then the list
 // of checks, then a summary line.
-[[nodiscard]] inline std::string text_of(Findings findings,
-                                         const std::vector<std::string>& completed_checks = {}) {
+[[nodiscard]] inline std::string format_doctor_report(
+    Findings findings, const std::vector<std::string>& completed_checks = {}) {
   std::ranges::stable_sort(findings, {}, &Finding::severity);
-  constexpr std::array kLabels = {"PROBLEM  ", "WARNING  ", "note     "};
+  constexpr std::array kSeverityLabels = {"PROBLEM  ", "WARNING  ", "note     "};
   std::string text;
   for (const Finding& finding : findings) {
-    text += kLabels.at(static_cast<std::size_t>(finding.severity)) + finding.what + "\n";
+    text +=
+        kSeverityLabels.at(static_cast<std::size_t>(finding.severity)) + finding.description + "\n";
     if (!finding.advice.empty()) text += "         -> " + finding.advice + "\n";
   }
   for (const std::string& what : completed_checks) text += "checked  " + what + "\n";
@@ -68,7 +69,7 @@ using Findings = std::vector<Finding>;
 // ---- The machine --------------------------------------------------------------------------------
 
 // What `seshat doctor` has measured about the disk of the data directory.
-struct DiskFacts {
+struct DiskProbeResult {
   std::string dir;
   std::optional<std::string> error;               // why `dir` can't be written
   std::vector<std::uint64_t> fsync_durations_us;  // how long each of several writes with fsync took
@@ -77,7 +78,7 @@ struct DiskFacts {
 };
 
 // Returns the problems of the data disk, such as failed writes, low free space or slow fsync.
-[[nodiscard]] inline Findings check(const DiskFacts& disk, const Config& config) {
+[[nodiscard]] inline Findings diagnose(const DiskProbeResult& disk, const Config& config) {
   const std::uint64_t needed_bytes = config.limits.min_free_disk_mb << 20;
   const bool is_full = disk.size_bytes != 0 && disk.free_bytes < needed_bytes;
   if (disk.error) {
@@ -134,7 +135,7 @@ struct DiskFacts {
 }
 
 // What `seshat doctor` has measured about the local clock and the clocks of the other nodes.
-struct ClockFacts {
+struct ClockProbeResult {
   std::optional<bool> is_synchronized;  // whether NTP keeps the clock in sync; nullopt: unknown
   struct PeerClock {
     std::string addr;
@@ -144,14 +145,14 @@ struct ClockFacts {
   std::vector<PeerClock> peer_clocks;
 };
 
-[[nodiscard]] inline Findings check(const ClockFacts& clock) {
+[[nodiscard]] inline Findings diagnose(const ClockProbeResult& clock) {
   constexpr std::int64_t kMaxClockSkewMs = 1000;
   Findings findings;
   if (clock.is_synchronized == false) {
     findings.push_back({Severity::kWarning, "the clock of this machine is not synchronized",
                         "run an NTP client, such as chrony: keys expire by the leader's clock"});
   }
-  for (const ClockFacts::PeerClock& other : clock.peer_clocks) {
+  for (const ClockProbeResult::PeerClock& other : clock.peer_clocks) {
     const std::int64_t apart_ms = std::abs(other.ahead_ms);
     if (apart_ms <= kMaxClockSkewMs + static_cast<std::int64_t>(other.uncertainty_ms)) continue;
     findings.push_back(
@@ -165,36 +166,37 @@ struct ClockFacts {
 }
 
 // The result of trying to listen on one of the node's configured addresses.
-struct PortFacts {
-  std::string_view key;  // name of the setting, such as "node.client_addr"
+struct PortProbeResult {
+  std::string_view setting_name;  // name of the setting, such as "node.client_addr"
   std::string addr;
   std::string error;  // why listening on `addr` failed; empty on success
 };
 
-[[nodiscard]] inline Findings check(const PortFacts& port) {
+[[nodiscard]] inline Findings diagnose(const PortProbeResult& port) {
   if (port.error.empty()) return {};
-  return {
-      {Severity::kProblem,
-       "this node can't listen on " + std::string(port.key) + " " + port.addr + ": " + port.error,
-       "stop the program that uses it, or choose another address"}};
+  return {{Severity::kProblem,
+           "this node can't listen on " + std::string(port.setting_name) + " " + port.addr + ": " +
+               port.error,
+           "stop the program that uses it, or choose another address"}};
 }
 
 // ---- The data directory -------------------------------------------------------------------------
 
 // Reports whether this program can read data that Seshat release `data_version` wrote, and whether
 // a downgrade to that release remains possible afterwards.
-[[nodiscard]] inline Findings check_downgrade(std::string_view data_version) {
+[[nodiscard]] inline Findings check_data_version(std::string_view data_version) {
   const std::string program_release(kVersion);
   const std::string data_release(data_version);
-  if (is_older(program_release, data_version)) {
-    if (can_read(program_release, data_version)) return {};
+  if (is_older_version(program_release, data_version)) {
+    if (can_read_data_of(program_release, data_version)) return {};
     return {{Severity::kProblem,
              "the data was written by seshat " + data_release + ", and this program is " +
                  program_release + ", which may be too old to read it",
              "use seshat " + data_release + " or a newer version"}};
   }
-  if (!is_older(data_version, program_release)) return {};  // same version: nothing to report
-  if (can_read(data_version, program_release)) {
+  if (!is_older_version(data_version, program_release))
+    return {};  // same version: nothing to report
+  if (can_read_data_of(data_version, program_release)) {
     return {{Severity::kNote, "the data was written by seshat " + data_release +
                                   ", and this program is " + program_release +
                                   ". You can go back: both use the same formats"}};
@@ -206,7 +208,8 @@ struct PortFacts {
 }
 
 // Checks the data directory of a stopped node.
-[[nodiscard]] inline Findings check(const Result<StoppedNode>& node, const Config& config) {
+[[nodiscard]] inline Findings diagnose(const Result<StoppedNodeSummary>& node,
+                                       const Config& config) {
   if (!node) return {{Severity::kProblem, node.error().text}};
   const NodeIdentity& identity = node->identity;
   Findings findings;
@@ -222,7 +225,7 @@ struct PortFacts {
                         "to return, start it with an empty data directory and let it join "
                         "(seshat join)"});
   }
-  for (Finding& finding : check_downgrade(identity.written_by)) {
+  for (Finding& finding : check_data_version(identity.written_by)) {
     findings.push_back(std::move(finding));
   }
   return findings;
@@ -231,7 +234,7 @@ struct PortFacts {
 // ---- The other nodes ----------------------------------------------------------------------------
 
 // What `seshat doctor` has learned by contacting another node.
-struct PeerFacts {
+struct PeerProbeResult {
   NodeId id;  // the peer's node id; 0: unknown
   std::string addr;
   std::string error;  // why the peer did not answer; empty: it answered
@@ -241,44 +244,46 @@ struct PeerFacts {
     std::string state;        // membership state, such as "active"; empty: not a member
     std::string incarnation;  // random id of the node's data directory, as 16 hex digits
   };
-  std::optional<MemberEntry> self = {};  // the local node as the peer lists it; nullopt: unknown
+  std::optional<MemberEntry> local_node_entry =
+      {};  // the local node as the peer lists it; nullopt: unknown
 };
 
 // What this node knows about itself.
-struct LocalNodeFacts {
+struct LocalNodeInfo {
   NodeId id;
   std::string cluster_id;         // empty: the node belongs to no cluster yet
   std::uint64_t incarnation = 0;  // random id of the node's data directory; 0: unknown
-  bool joins = false;             // whether the node is about to join a cluster
+  bool is_joining = false;        // whether the node is about to join a cluster
 };
 
 namespace detail {
 
-inline std::string name_of(const PeerFacts& peer) {
+inline std::string describe_peer(const PeerProbeResult& peer) {
   return (peer.id == NodeId{} ? "the node" : "node " + std::to_string(peer.id.value)) + " at " +
          peer.addr;
 }
 
 // Returns a finding if the peer does not list the local node as a current member, or lists it with
 // a different data directory.
-inline std::optional<Finding> check_own_membership(const PeerFacts& peer,
-                                                   const LocalNodeFacts& self) {
-  if (!peer.self || self.joins) return std::nullopt;
-  const std::string says = name_of(peer) + " says that ";
+inline std::optional<Finding> check_own_membership(const PeerProbeResult& peer,
+                                                   const LocalNodeInfo& self) {
+  if (!peer.local_node_entry || self.is_joining) return std::nullopt;
+  const std::string says = describe_peer(peer) + " says that ";
   const std::string this_node = "node " + std::to_string(self.id.value);
   const std::string rejoin_advice =
       "start this node with an empty data directory, and let it join (seshat join)";
-  if (peer.self->state.empty()) {
+  if (peer.local_node_entry->state.empty()) {
     return Finding{Severity::kProblem, says + this_node + " is not a member of its cluster",
                    rejoin_advice};
   }
-  if (peer.self->state == "removed") {
+  if (peer.local_node_entry->state == "removed") {
     return Finding{Severity::kProblem, says + this_node + " was removed from the cluster",
                    rejoin_advice};
   }
-  const bool is_other_incarnation = self.incarnation != 0 && !peer.self->incarnation.empty() &&
-                                    peer.self->incarnation != hex_16(0) &&
-                                    peer.self->incarnation != hex_16(self.incarnation);
+  const bool is_other_incarnation =
+      self.incarnation != 0 && !peer.local_node_entry->incarnation.empty() &&
+      peer.local_node_entry->incarnation != to_padded_hex(0) &&
+      peer.local_node_entry->incarnation != to_padded_hex(self.incarnation);
   if (!is_other_incarnation) return std::nullopt;
   return Finding{Severity::kProblem, says + this_node + " had another data directory",
                  "put the old directory back (node.data_dir), or run `seshat leave " +
@@ -289,15 +294,15 @@ inline std::optional<Finding> check_own_membership(const PeerFacts& peer,
 
 // Checks that the other members (`peers`) are reachable, belong to the same cluster and accept this
 // node, and that a majority is available.
-[[nodiscard]] inline Findings check(const std::vector<PeerFacts>& peers,
-                                    const LocalNodeFacts& self) {
+[[nodiscard]] inline Findings diagnose(const std::vector<PeerProbeResult>& peers,
+                                       const LocalNodeInfo& self) {
   Findings findings;
   std::size_t reachable_count = 1;  // starts at 1 to count this node
   bool has_membership_finding = false;
-  for (const PeerFacts& peer : peers) {
+  for (const PeerProbeResult& peer : peers) {
     if (!peer.error.empty()) {
       findings.push_back({Severity::kWarning,
-                          detail::name_of(peer) + " can't be reached: " + peer.error,
+                          detail::describe_peer(peer) + " can't be reached: " + peer.error,
                           "start it, and check its address, the network and the firewall"});
       continue;
     }
@@ -305,12 +310,13 @@ inline std::optional<Finding> check_own_membership(const PeerFacts& peer,
       findings.push_back(
           self.cluster_id.empty()
               ? Finding{Severity::kProblem,
-                        detail::name_of(peer) + " already has a cluster, and this node has no data",
+                        detail::describe_peer(peer) +
+                            " already has a cluster, and this node has no data",
                         "let this node join (seshat join). If it lost its data, remove it first "
                         "(seshat leave)"}
               : Finding{Severity::kProblem,
-                        detail::name_of(peer) + " belongs to another cluster than this node (" +
-                            self.cluster_id + ")",
+                        detail::describe_peer(peer) +
+                            " belongs to another cluster than this node (" + self.cluster_id + ")",
                         "check its address, and the data directories of both"});
       continue;
     }
@@ -322,7 +328,7 @@ inline std::optional<Finding> check_own_membership(const PeerFacts& peer,
     }
   }
   const std::size_t needed = raft::majority_of(peers.size() + 1);
-  if (!self.joins && reachable_count < needed) {
+  if (!self.is_joining && reachable_count < needed) {
     findings.push_back({Severity::kProblem,
                         "only " + std::to_string(reachable_count) + " of " +
                             std::to_string(peers.size() + 1) +

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import.hpp - `seshat import`: copies the keys of a running Redis or Seshat.
 //
-//   RunningServerKeys (cli/import/running_keys.hpp) ──┬──> a running cluster
+//   ServerKeyScanner (cli/import/running_keys.hpp) ──┬──> a running cluster
 //                                                     └──> a new data directory
 //   --follow, --finish: cli/import/follow.hpp       --verify: cli/import/verify.hpp
 //
@@ -58,17 +58,17 @@ namespace detail {
 class ImportCheckpoint {
  public:
   explicit ImportCheckpoint(const Options& options)
-      : path_("seshat-import-" + name_of(options.source.address) +
+      : path_("seshat-import-" + address_for_file_name(options.source.address) +
               (options.source.database ? "-" + std::to_string(*options.source.database) : "") +
-              "-to-" + name_of(options.address) +
+              "-to-" + address_for_file_name(options.address) +
               (options.target_database != options.source.database
                    ? "-" + std::to_string(*options.target_database)
                    : "")) {}
 
-  // Sets the source's run id and the target's cluster id. If either is empty, store() does nothing.
+  // Sets the source's run id and the target's cluster id. If either is empty, save() does nothing.
   void set_server_ids(std::string run_id, std::string cluster_id) {
-    run_id_ = std::move(run_id);
-    cluster_id_ = std::move(cluster_id);
+    source_run_id_ = std::move(run_id);
+    target_cluster_id_ = std::move(cluster_id);
   }
   // Loads the checkpoint of an interrupted import between the same servers. Returns false if there
   // is none.
@@ -78,8 +78,8 @@ class ImportCheckpoint {
     std::string at;
     std::uint64_t count = 0;
     std::ifstream file(path_);
-    const bool is_same = file >> run_id >> cluster_id >> at >> count && run_id == run_id_ &&
-                         cluster_id == cluster_id_;
+    const bool is_same = file >> run_id >> cluster_id >> at >> count && run_id == source_run_id_ &&
+                         cluster_id == target_cluster_id_;
     if (!is_same) return false;
     cursor = std::move(at);
     key_count = count;
@@ -87,12 +87,12 @@ class ImportCheckpoint {
   }
   // Writes the server ids, the scan cursor and the key count to a file, so that the import can
   // resume.
-  [[nodiscard]] Result<void> store() const {
-    if (run_id_.empty() || cluster_id_.empty()) return {};
-    Result<backup::NewFile> file = backup::NewFile::create(path_);
+  [[nodiscard]] Result<void> save() const {
+    if (source_run_id_.empty() || target_cluster_id_.empty()) return {};
+    Result<backup::AtomicFile> file = backup::AtomicFile::create(path_);
     if (!file) return file.error();
-    Result<void> written = file->write(run_id_ + " " + cluster_id_ + " " + cursor + " " +
-                                       std::to_string(key_count) + "\n");
+    Result<void> written = file->write(source_run_id_ + " " + target_cluster_id_ + " " + cursor +
+                                       " " + std::to_string(key_count) + "\n");
     return written ? file->commit() : written;
   }
   // Deletes the checkpoint file, ignoring errors.
@@ -106,19 +106,19 @@ class ImportCheckpoint {
 
  private:
   // Formats `address` as "host-port", for use in a file name.
-  static std::string name_of(const HostPort& address) {
+  static std::string address_for_file_name(const HostPort& address) {
     return address.host + "-" + std::to_string(address.port);
   }
 
   const std::string path_;
   // The run id of the source Redis. A saved checkpoint is valid only for the same run id.
-  std::string run_id_;
-  std::string cluster_id_;
+  std::string source_run_id_;
+  std::string target_cluster_id_;
 };
 
 // Copies the remaining keys to the cluster, and stores a checkpoint about every 10,000 keys.
-inline Result<void> copy_keys_with_checkpoints(RunningServerKeys& keys, RunningCluster& cluster,
-                                               ImportCheckpoint& position, Progress& progress) {
+inline Result<void> copy_keys_with_checkpoints(ServerKeyScanner& keys, ClusterWriter& cluster,
+                                               ImportCheckpoint& position, ProgressLine& progress) {
   constexpr std::uint64_t kKeysPerCheckpoint = 10'000;
   std::uint64_t stored_count = position.key_count;
   std::uint64_t size_bytes = 0;
@@ -127,45 +127,47 @@ inline Result<void> copy_keys_with_checkpoints(RunningServerKeys& keys, RunningC
     if (!more) return more.error();
     if (!*more) return cluster.finish();
     if (Result<void> added = cluster.add(record); !added) return added;
-    if (record.begins_key()) ++position.key_count;
+    if (record.is_first_of_key()) ++position.key_count;
     size_bytes += record.value.size();
-    if (progress.is_due()) {
-      progress.show(position.key_count, keys.info().key_count, position.key_count, size_bytes);
+    if (progress.is_redraw_due()) {
+      progress.redraw(position.key_count, keys.info().key_count, position.key_count, size_bytes);
     }
     const bool is_due = position.key_count - stored_count >= kKeysPerCheckpoint;
     if (!is_due || !keys.is_at_end_of_page()) continue;
     if (Result<void> written = cluster.finish(); !written) return written;
     stored_count = position.key_count;
-    if (keys.position().empty()) continue;  // no SCAN cursor to save at a database's end
-    position.cursor = keys.position();
-    if (Result<void> stored = position.store(); !stored) return stored;
+    if (keys.scan_position().empty()) continue;  // no SCAN cursor to save at a database's end
+    position.cursor = keys.scan_position();
+    if (Result<void> stored = position.save(); !stored) return stored;
   }
 }
 
-inline Answer import_into_cluster(const Options& options, RunningServerKeys& keys,
-                                  std::ostream& err, std::uint64_t& key_count) {
+inline CommandOutcome import_into_cluster(const Options& options, ServerKeyScanner& keys,
+                                          std::ostream& err, std::uint64_t& key_count) {
   std::unique_ptr<Client> client;
-  const std::string info = ask(options, {"INFO", "raft", "keyspace"}, client, err).reply.text;
+  const std::string info =
+      call_with_retries(options, {"INFO", "raft", "keyspace"}, client, err).reply.text;
   client.reset();
   ImportCheckpoint position(options);
-  position.set_server_ids(keys.run_id(), value_in_info(info, "raft_cluster_id"));
+  position.set_server_ids(keys.run_id(), parse_info_field(info, "raft_cluster_id"));
   // The options for writing to the target cluster.
   Options into = options;
   backup::RecordStats contents;
-  Progress progress(err);
-  if (!databases_in_info(info).empty() && position.load()) {
-    err << "seshat: continuing after " << count_text(position.key_count) << " keys\n";
+  ProgressLine progress(err);
+  if (!parse_keyspace_info(info).empty() && position.load()) {
+    err << "seshat: continuing after " << format_with_commas(position.key_count) << " keys\n";
     keys.resume_scan_at(position.cursor);
     contents.highest_database = keys.highest_database();
     into.force = true;
   } else {
-    const Result<backup::RecordStats> scanned = keys.scan_contents(progress, err);
-    if (!scanned) return refusal(scanned.error().text);
+    const Result<backup::RecordStats> scanned = keys.collect_key_stats(progress, err);
+    if (!scanned) return refused_outcome(scanned.error().text);
     contents = *scanned;
   }
-  RunningCluster cluster(into, err);
-  if (Result<void> ready = cluster.prepare(contents); !ready) return refusal(ready.error().text);
-  if (Result<void> stored = position.store(); !stored) return refusal(stored.error().text);
+  ClusterWriter cluster(into, err);
+  if (Result<void> ready = cluster.check_can_restore(contents); !ready)
+    return refused_outcome(ready.error().text);
+  if (Result<void> stored = position.save(); !stored) return refused_outcome(stored.error().text);
   const Result<void> copied = copy_keys_with_checkpoints(keys, cluster, position, progress);
   key_count = position.key_count;
   if (!copied) {
@@ -178,73 +180,80 @@ inline Answer import_into_cluster(const Options& options, RunningServerKeys& key
   return {kDone};
 }
 
-inline Answer import_into_directory(const Options& options, RunningServerKeys& keys,
-                                    std::ostream& err, std::uint64_t& key_count) {
-  Progress progress(err);
-  const Result<backup::RecordStats> contents = keys.scan_contents(progress, err);
-  if (!contents) return refusal(contents.error().text);
-  auto cluster = NewCluster::create(options.data_dir);
+inline CommandOutcome import_into_directory(const Options& options, ServerKeyScanner& keys,
+                                            std::ostream& err, std::uint64_t& key_count) {
+  ProgressLine progress(err);
+  const Result<backup::RecordStats> contents = keys.collect_key_stats(progress, err);
+  if (!contents) return refused_outcome(contents.error().text);
+  auto cluster = NewClusterWriter::create(options.data_dir);
   const Result<void> begun =
-      cluster ? (*cluster)->begin({options.id, std::max<std::uint64_t>(options.shards, 1)})
+      cluster ? (*cluster)->start_node_and_wait(
+                    {options.node_id, std::max<std::uint64_t>(options.shard_count, 1)})
               : cluster.error();
-  if (!begun) return refusal(begun.error().text + "; nothing was written");
-  const Result<std::uint64_t> copied = backup::copy(keys, **cluster, [&](std::uint64_t count) {
-    if (progress.is_due()) progress.show(count, contents->key_count, count, 0);
-  });
-  if (!copied) return refusal(copied.error().text);
+  if (!begun) return refused_outcome(begun.error().text + "; nothing was written");
+  const Result<std::uint64_t> copied =
+      backup::copy_records(keys, **cluster, [&](std::uint64_t count) {
+        if (progress.is_redraw_due()) progress.redraw(count, contents->key_count, count, 0);
+      });
+  if (!copied) return refused_outcome(copied.error().text);
   key_count = *copied;
   return {kDone};
 }
 
 // Compares the keys of the source server with those of the target cluster, and fails if they
 // differ.
-inline Answer verify_import(const Options& options, std::ostream& err, std::uint64_t& key_count) {
-  RunningServerKeys source(options);
-  if (Result<void> begun = source.begin(); !begun) return refusal(begun.error().text);
-  Comparison comparison;
+inline CommandOutcome verify_import(const Options& options, std::ostream& err,
+                                    std::uint64_t& key_count) {
+  ServerKeyScanner source(options);
+  if (Result<void> begun = source.connect_to_masters(); !begun)
+    return refused_outcome(begun.error().text);
+  KeyspaceComparison comparison;
   {
-    Progress progress(err);
-    Result<std::uint64_t> read =
-        comparison.read(source, Comparison::kSource, options.source.database, progress);
-    if (!read) return refusal(read.error().text);
+    ProgressLine progress(err);
+    Result<std::uint64_t> read = comparison.collect_digests(source, KeyspaceComparison::kSource,
+                                                            options.source.database, progress);
+    if (!read) return refused_outcome(read.error().text);
     std::unique_ptr<Client> client;
-    Answer begun = ask(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
-    if (begun.code != kDone) return begun;
-    NodeRecords target(std::move(client), begun.reply, options);
-    read = comparison.read(target, Comparison::kTarget, options.target_database, progress);
-    if (!read) return refusal(read.error().text);
+    CommandOutcome begun = call_with_retries(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
+    if (begun.exit_code != kDone) return begun;
+    NodeBackupReader target(std::move(client), begun.reply, options);
+    read = comparison.collect_digests(target, KeyspaceComparison::kTarget, options.target_database,
+                                      progress);
+    if (!read) return refused_outcome(read.error().text);
     key_count = *read;
   }
   report_skipped_keys(source, err);
-  const auto found = comparison.compare(LeaderClock::wall_ms());
-  if (!found) return refusal(found.error().text);
+  const auto found = comparison.compare(LeaderClock::system_time_ms());
+  if (!found) return refused_outcome(found.error().text);
   if (found->count == 0) return {kDone};
-  return refusal("keys or fields differ, " + count_text(found->count) +
-                 " in all (writes during the comparison count, too):\n  " +
-                 joined(found->examples, "\n  "));
+  return refused_outcome("keys or fields differ, " + format_with_commas(found->count) +
+                         " in all (writes during the comparison count, too):\n  " +
+                         join_strings(found->examples, "\n  "));
 }
 
-inline Answer import_keys(const Options& options, std::ostream& out, std::ostream& err,
-                          std::uint64_t& key_count) {
+inline CommandOutcome import_keys(const Options& options, std::ostream& out, std::ostream& err,
+                                  std::uint64_t& key_count) {
   // Test the connections first, because retrying would not fix a wrong address or password.
   if (!options.finishes_import || !options.force) {
     if (const auto reached = ImportSource(options).connect(options.source.address); !reached)
       return reached.error();
   }
   if (std::unique_ptr<Client> client; options.targets_running_cluster) {
-    if (Answer reached = connect(options, client); reached.code != kDone) return reached;
+    if (CommandOutcome reached = connect(options, client); reached.exit_code != kDone)
+      return reached;
   }
   const auto verify = [&] { return verify_import(options, err, key_count); };
   if (options.follows_source) return ContinuousImport(options, out, err).run();
   if (options.finishes_import) return finish_import(options, err, verify);
   if (options.verify) return verify();
-  RunningServerKeys keys(options);
-  if (Result<void> begun = keys.begin(); !begun) return refusal(begun.error().text);
+  ServerKeyScanner keys(options);
+  if (Result<void> begun = keys.connect_to_masters(); !begun)
+    return refused_outcome(begun.error().text);
   if (!keys.function_list_error().empty())
     err << "seshat: functions are not copied: " << keys.function_list_error() << "\n";
-  Answer answer = options.targets_running_cluster
-                      ? import_into_cluster(options, keys, err, key_count)
-                      : import_into_directory(options, keys, err, key_count);
+  CommandOutcome answer = options.targets_running_cluster
+                              ? import_into_cluster(options, keys, err, key_count)
+                              : import_into_directory(options, keys, err, key_count);
   if (options.skips_unsupported) keys.report_skipped_keys(err);
   return answer;
 }
@@ -258,20 +267,20 @@ inline std::string import_summary_text(const Options& options, const std::string
                            : json_line({{"ok", true}, {"message", finish_message}});
   if (options.follows_source) return "the import was finished\n";
   std::string text =
-      options.verify ? "both sides have the same " + count_text(key_count) + " keys\n" : "";
+      options.verify ? "both sides have the same " + format_with_commas(key_count) + " keys\n" : "";
   if (options.finishes_import) text += "finished: " + finish_message + "\n";
-  return text.empty()
-             ? "imported " + count_text(key_count) + " keys" + start_node_hint(options) + "\n"
-             : text;
+  return text.empty() ? "imported " + format_with_commas(key_count) + " keys" +
+                            start_node_hint(options) + "\n"
+                      : text;
 }
 
 }  // namespace detail
 
 // Runs `seshat import`, and returns the exit code.
-[[nodiscard]] inline int import_keys(const Options& options, std::ostream& out, std::ostream& err) {
+[[nodiscard]] inline int run_import(const Options& options, std::ostream& out, std::ostream& err) {
   std::uint64_t key_count = 0;
-  const detail::Answer answer = detail::import_keys(options, out, err, key_count);
-  if (answer.code != kDone) return detail::fail(options, answer, out, err);
+  const detail::CommandOutcome answer = detail::import_keys(options, out, err, key_count);
+  if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
   out << detail::import_summary_text(options, answer.reply.text, key_count) << std::flush;
   return kDone;
 }

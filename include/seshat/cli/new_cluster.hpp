@@ -30,9 +30,9 @@
 namespace seshat::cli {
 
 struct NewClusterOptions {
-  std::uint64_t id = 1;  // node id of the cluster's only node
+  std::uint64_t node_id = 1;  // node id of the cluster's only node
   std::uint64_t shards = 1;
-  bool keeps_database_0 = false;  // keep database 0 in one shard instead of splitting it
+  bool is_database_0_unsharded = false;  // keep database 0 in one shard instead of splitting it
   // Whether the cluster must support database numbers above 15, even if it has only one shard.
   bool has_databases_above_15 = false;
   bool has_sql = false;  // whether the restore includes an SQL database
@@ -43,7 +43,7 @@ namespace detail {
 // Returns the settings of the in-process node that writes the data. The node opens no ports.
 inline Settings new_cluster_settings(const NewClusterOptions& options,
                                      const std::filesystem::path& data_dir) {
-  constexpr std::uint64_t kMemoryMb = 512;
+  constexpr std::uint64_t kMaxMemoryMb = 512;
   Arguments arguments = {"--node.data_dir=" + data_dir.string(),
                          // Validation needs a client address; it is cleared below.
                          "--node.client_addr=localhost:1", "--admin.http_addr=", "--node.threads=1",
@@ -51,24 +51,24 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
   const auto set = [&](const char* key, std::uint64_t value) {
     arguments.push_back("--" + std::string(key) + "=" + std::to_string(value));
   };
-  set("node.id", options.id);
+  set("node.id", options.node_id);
   set("cluster.shards",
       std::max<std::uint64_t>(options.shards, options.has_databases_above_15 ? 2 : 1));
   set("limits.max_steps_per_write", 100'000'000'000);
   set("limits.min_free_disk_mb", 64);
   set("limits.request_timeout_secs", 3600);  // long, so that a slow disk causes no timeout
-  set("storage.memory_mb", std::min(default_memory_mb(), kMemoryMb));
+  set("storage.memory_mb", std::min(default_memory_mb(), kMaxMemoryMb));
   Settings settings = load_settings(arguments, {});
   // Raise the limits to the highest values that any cluster can have. Do it after load_settings(),
   // which would reject such high limits with so little memory.
-  Config::Limits& limits = settings.line.config.limits;
+  Config::Limits& limits = settings.command_line.config.limits;
   limits.max_key_size_bytes = 65'535;
   limits.max_value_size_bytes = 512 << 20;
   limits.max_request_size_bytes = backup::kMaxRecordSizeBytes;
   limits.max_memory_per_write_mb = 1024;
-  settings.line.config.sql.is_restored = options.has_sql;
-  settings.line.config.node.client_addr.clear();
-  settings.line.config.node.advertise_client_addr.clear();
+  settings.command_line.config.sql.is_restored = options.has_sql;
+  settings.command_line.config.node.client_addr.clear();
+  settings.command_line.config.node.advertise_client_addr.clear();
   return settings;
 }
 
@@ -81,7 +81,7 @@ inline std::string explain_write_error(const std::string& error, const Config::L
 }
 
 // Returns the first error among the RESP `replies`, or an empty string if there is none.
-inline std::string first_error(std::string_view replies) {
+inline std::string first_error_reply(std::string_view replies) {
   resp::ReplyParser parser;
   while (!replies.empty() && parser.parse(replies) == resp::Status::kComplete) {
     replies.remove_prefix(parser.consumed());
@@ -94,20 +94,21 @@ inline std::string first_error(std::string_view replies) {
 }  // namespace detail
 
 // Writes backup records into a new data directory, which becomes a cluster of one node.
-class NewCluster final : public backup::Sink {
+class NewClusterWriter final : public backup::RecordSink {
  public:
   // Creates and locks `data_dir`, which must be absent, empty, or left by an interrupted restore.
-  [[nodiscard]] static Result<std::unique_ptr<NewCluster>> create(const std::string& data_dir);
+  [[nodiscard]] static Result<std::unique_ptr<NewClusterWriter>> create(
+      const std::string& data_dir);
   // Starts the in-process node and waits until it is ready. Call it before add().
-  [[nodiscard]] Result<void> begin(const NewClusterOptions& options);
-  ~NewCluster() override {
-    stop();
+  [[nodiscard]] Result<void> start_node_and_wait(const NewClusterOptions& options);
+  ~NewClusterWriter() override {
+    stop_node();
     std::error_code ignored;
     if (has_staging_dir_) std::filesystem::remove_all(staging_dir(), ignored);
     if (has_staging_dir_ && is_new_dir_) std::filesystem::remove(data_dir_, ignored);
   }
-  NewCluster(const NewCluster&) = delete;
-  NewCluster& operator=(const NewCluster&) = delete;
+  NewClusterWriter(const NewClusterWriter&) = delete;
+  NewClusterWriter& operator=(const NewClusterWriter&) = delete;
 
   // Returns the directory that holds the restored keys and SQL database until finish() moves them.
   [[nodiscard]] std::filesystem::path staging_dir() const { return data_dir_ / "restoring"; }
@@ -119,23 +120,23 @@ class NewCluster final : public backup::Sink {
   static constexpr std::size_t kMaxBatchesInFlight = 4;
   static constexpr std::chrono::seconds kStartTimeout{30};
 
-  explicit NewCluster(std::filesystem::path data_dir) : data_dir_(std::move(data_dir)) {}
+  explicit NewClusterWriter(std::filesystem::path data_dir) : data_dir_(std::move(data_dir)) {}
   [[nodiscard]] Result<void> create_staging_dir();
   // Opens the in-process node in the staging directory, and runs it on a new thread.
-  [[nodiscard]] Result<void> start(const NewClusterOptions& options) {
+  [[nodiscard]] Result<void> start_node(const NewClusterOptions& options) {
     settings_ = detail::new_cluster_settings(options, staging_dir() / "node");
-    const CommandLine& line = settings_.line;
+    const CommandLine& line = settings_.command_line;
     if (!line.problems.empty()) return Error{line.problems.front().text()};
     const Logger logger(LogLevel::kError, line.config.log.format);
     auto server = open_server(line.config, settings_.credentials, logger, nullptr);
     if (!server) return server.error();
     server_ = *std::move(server);
-    thread_ = std::thread([this] { run(); });
+    thread_ = std::thread([this] { run_node(); });
     return {};
   }
   // Runs the node on the calling thread until it stops. Records an error if the stop was
   // unexpected.
-  void run() {
+  void run_node() {
     name_this_thread("seshat");
     const Result<void> ended = server_->run();
     const std::lock_guard lock(mutex_);
@@ -146,13 +147,13 @@ class NewCluster final : public backup::Sink {
   // Repeats a request until its reply contains `expected`.
   [[nodiscard]] Result<void> poll_until_reply(const Words& words, std::string_view expected);
   // Starts a batch of RESP requests without waiting for it. The first error goes to first_error_.
-  void send(std::string requests) {
+  void send_batch(std::string requests) {
     {
       const std::lock_guard lock(mutex_);
       ++batches_in_flight_;
     }
     server_->execute(std::move(requests), [this](const std::string& replies) {
-      std::string error = detail::first_error(replies);
+      std::string error = detail::first_error_reply(replies);
       const std::lock_guard lock(mutex_);
       --batches_in_flight_;
       if (first_error_.empty()) first_error_ = std::move(error);
@@ -160,16 +161,16 @@ class NewCluster final : public backup::Sink {
     });
   }
   // Waits until at most `count` batches are in flight. Fails if a write or the node has failed.
-  [[nodiscard]] Result<void> await_batches(std::size_t count) {
+  [[nodiscard]] Result<void> drain_batches_to(std::size_t count) {
     std::unique_lock lock(mutex_);
     state_changed_signal_.wait(
         lock, [&] { return batches_in_flight_ <= count || !first_error_.empty(); });
     if (first_error_.empty()) return {};
     return Error{"the data could not be written to " + data_dir_.string() + ": " +
-                 detail::explain_write_error(first_error_, settings_.line.config.limits)};
+                 detail::explain_write_error(first_error_, settings_.command_line.config.limits)};
   }
   // Stops the node, and waits until all its data is on disk.
-  void stop() {
+  void stop_node() {
     if (!thread_.joinable()) return;
     {
       const std::lock_guard lock(mutex_);
@@ -204,7 +205,7 @@ class NewCluster final : public backup::Sink {
   Settings settings_;
   std::unique_ptr<Server> server_;
   std::thread thread_;
-  WriteRequests pending_batch_;
+  RestoreBatch pending_batch_;
 
   std::mutex mutex_;  // guards the members below
   std::condition_variable state_changed_signal_;
@@ -219,8 +220,9 @@ class NewCluster final : public backup::Sink {
 
 // ---- Starting -----------------------------------------------------------------------------------
 
-inline Result<std::unique_ptr<NewCluster>> NewCluster::create(const std::string& data_dir) {
-  std::unique_ptr<NewCluster> cluster(new NewCluster(data_dir));
+inline Result<std::unique_ptr<NewClusterWriter>> NewClusterWriter::create(
+    const std::string& data_dir) {
+  std::unique_ptr<NewClusterWriter> cluster(new NewClusterWriter(data_dir));
   if (Result<void> created = cluster->create_staging_dir(); !created) return created.error();
   return cluster;
 }
@@ -228,14 +230,14 @@ inline Result<std::unique_ptr<NewCluster>> NewCluster::create(const std::string&
 // Starts the in-process node and waits until it is ready. Then reshards if the settings alone can't
 // produce the shard map that the backup needs. An example is a single shard with databases above
 // 15. Resharding is quick, because the shards are still empty.
-inline Result<void> NewCluster::begin(const NewClusterOptions& options) {
-  Result<void> done = start(options);
+inline Result<void> NewClusterWriter::start_node_and_wait(const NewClusterOptions& options) {
+  Result<void> done = start_node(options);
   if (done)
     done = poll_until_reply({"INFO", "raft"},
                             "cluster_version:" + version_text(ClusterVersion::kNewest));
   if (done) done = poll_until_reply({"DBSIZE"}, ":0\r\n");
   const bool reshards =
-      options.shards == 1 ? options.has_databases_above_15 : options.keeps_database_0;
+      options.shards == 1 ? options.has_databases_above_15 : options.is_database_0_unsharded;
   if (!done || !reshards) return done;
   return poll_until_reply({"SESHAT.RESHARD", std::to_string(options.shards), "KEEPDB0"},
                           move_plans::kNothingToMove);
@@ -243,7 +245,7 @@ inline Result<void> NewCluster::begin(const NewClusterOptions& options) {
 
 // Locks the data directory, checks that it is empty, and creates the staging directory in it.
 // Ignores lost+found, because the directory may be the root of a file system.
-inline Result<void> NewCluster::create_staging_dir() {
+inline Result<void> NewClusterWriter::create_staging_dir() {
   std::error_code error;
   std::filesystem::create_directories(data_dir_, error);
   const std::string name = data_dir_.string();
@@ -272,13 +274,14 @@ inline Result<void> NewCluster::create_staging_dir() {
   return {};
 }
 
-inline Result<void> NewCluster::poll_until_reply(const Words& words, std::string_view expected) {
+inline Result<void> NewClusterWriter::poll_until_reply(const Words& words,
+                                                       std::string_view expected) {
   const auto deadline = std::chrono::steady_clock::now() + 10 * kStartTimeout;
   std::string request;
   resp::append_command(request, {"SESHAT.FORWARD"});
   resp::append_command(request, words);
   while (std::chrono::steady_clock::now() < deadline) {
-    if (Result<void> runs = await_batches(0); !runs) return runs;
+    if (Result<void> runs = drain_batches_to(0); !runs) return runs;
     const auto promise = std::make_shared<std::promise<std::string>>();
     std::future<std::string> reply = promise->get_future();
     server_->execute(request, [promise](const std::string& text) { promise->set_value(text); });
@@ -295,31 +298,31 @@ inline Result<void> NewCluster::poll_until_reply(const Words& words, std::string
 // Adds a record to the current batch, and sends the batch when it is full. A large collection spans
 // several records, and batches may run concurrently. So if the record's collection began in an
 // earlier batch, this first waits for the batches in flight.
-inline Result<void> NewCluster::add(const backup::Record& record) {
-  const std::uint64_t shards = settings_.line.config.cluster.shards;
-  if (const std::uint32_t count = shards > 1 ? kMaxDatabases : kDatabases;
+inline Result<void> NewClusterWriter::add(const backup::Record& record) {
+  const std::uint64_t shards = settings_.command_line.config.cluster.shards;
+  if (const std::uint32_t count = shards > 1 ? kMaxDatabases : kStandardDatabaseCount;
       record.database >= count) {
     return Error{"the data has keys in database " + std::to_string(record.database) +
-                 ", but a cluster with " + shards_text(shards) + " has only " +
+                 ", but a cluster with " + format_shard_count(shards) + " has only " +
                  std::to_string(count) + ", from 0 on" +
                  (shards > 1 ? "" : ". Give it more with --shards")};
   }
-  if (record.continues() && pending_batch_.count() == 0) {
-    if (Result<void> written = await_batches(0); !written) return written;
+  if (record.is_continuation() && pending_batch_.request_count() == 0) {
+    if (Result<void> written = drain_batches_to(0); !written) return written;
   }
   pending_batch_.add(record);
   if (pending_batch_.size_bytes() < kBatchSizeBytes) return {};
-  send(pending_batch_.take());
-  return await_batches(kMaxBatchesInFlight - 1);
+  send_batch(pending_batch_.take_encoded_requests());
+  return drain_batches_to(kMaxBatchesInFlight - 1);
 }
 
 // ---- Finishing ----------------------------------------------------------------------------------
 
-inline Result<void> NewCluster::finish() {
-  if (pending_batch_.count() != 0) send(pending_batch_.take());
-  if (Result<void> written = await_batches(0); !written) return written;
-  stop();
-  if (Result<void> stopped = await_batches(0); !stopped) return stopped;
+inline Result<void> NewClusterWriter::finish() {
+  if (pending_batch_.request_count() != 0) send_batch(pending_batch_.take_encoded_requests());
+  if (Result<void> written = drain_batches_to(0); !written) return written;
+  stop_node();
+  if (Result<void> stopped = drain_batches_to(0); !stopped) return stopped;
   return move_staged_files_into_place();
 }
 

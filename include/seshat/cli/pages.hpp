@@ -42,10 +42,10 @@ enum class FlagValueKind : std::uint8_t {
 
 // A command-line flag, with its help text and its values for shell completion.
 struct Flag {
-  std::string name;     // for example "--id"
-  std::string comment;  // one-line help text
-  FlagValueKind value = FlagValueKind::kNone;
-  std::string words = {};  // the values that the shell offers for completion, separated by spaces
+  std::string name;       // for example "--id"
+  std::string help_text;  // one-line help text
+  FlagValueKind value_kind = FlagValueKind::kNone;
+  std::string choices = {};  // the values that the shell offers for completion, separated by spaces
 };
 
 // ---- Manual pages -------------------------------------------------------------------------------
@@ -83,7 +83,8 @@ inline void append_paragraphs(std::string& out, std::string_view text) {
 }
 
 // Appends a roff list item: a term in bold, and its description.
-inline void append_item(std::string& out, std::string_view term, std::string_view description) {
+inline void append_list_item(std::string& out, std::string_view term,
+                             std::string_view description) {
   out += ".TP\n\\fB" + roff_escaped(term) + "\\fR\n" + roff_escaped(description) + "\n";
 }
 
@@ -98,51 +99,52 @@ inline std::string flag_with_argument(std::string_view flag, std::string_view ar
   return argument.empty() ? out : out.append(" ").append(argument);
 }
 
-inline void append_program_flags(std::string& out) {
+inline void append_options_section(std::string& out) {
   out += ".SH OPTIONS\n";
-  append_item(out, flag_with_argument(config::kConfigFlag, "FILE"), config::kConfigFlagHelp);
+  append_list_item(out, flag_with_argument(config::kConfigFlag, "FILE"), config::kConfigFlagHelp);
   for (const config::ValuelessFlag& flag : config::kValuelessFlags) {
-    append_item(out, flag.name, flag.comment);
+    append_list_item(out, flag.name, flag.description);
   }
-  for (const config::Key& key : config::keys()) {
-    if (!key.flag.empty()) append_item(out, flag_with_argument(key.flag, "VALUE"), key.comment);
+  for (const config::SettingDefinition& key : config::setting_definitions()) {
+    if (!key.flag.empty())
+      append_list_item(out, flag_with_argument(key.flag, "VALUE"), key.help_text);
   }
-  append_item(out, config::kSettingFlag, "any setting of seshat.toml(5)");
+  append_list_item(out, config::kSettingFlagSyntax, "any setting of seshat.toml(5)");
   out += ".PP\n";
   append_paragraphs(out, config::kPrecedenceHelp);
 }
 
-inline void append_subcommands(std::string& out) {
+inline void append_subcommands_section(std::string& out) {
   out += ".SH SUBCOMMANDS\n";
   for (const Subcommand& subcommand : kSubcommands) {
-    append_item(out, usage_of(subcommand), subcommand.summary);
+    append_list_item(out, usage_of(subcommand), subcommand.summary);
     out += ".RS\n.PP\n";
     append_paragraphs(out, subcommand.details);
     out += ".RE\n";
   }
   out += ".SS Options of subcommands\n";
   for (const SubcommandFlag& flag : kSubcommandFlags) {
-    append_item(out, flag_with_argument(flag.name, flag.argument), flag.comment);
+    append_list_item(out, flag_with_argument(flag.name, flag.argument), flag.help_text);
   }
 }
 
 // Returns whether the default of a setting is computed from the machine at startup. The manual must
 // not print such a default, because it would be that of the build machine.
-inline bool default_depends_on_machine(const config::Key& key) {
+inline bool default_depends_on_machine(const config::SettingDefinition& key) {
   return key.section() == "storage" || key.path == "node.threads" ||
          key.path == "limits.max_memory_per_raft_log_mb";
 }
 
-inline std::string default_value_text(const config::Key& key) {
+inline std::string default_value_text(const config::SettingDefinition& key) {
   if (default_depends_on_machine(key)) return "depends on the machine";
-  const std::string value = config::show(key.get(Config{}));
+  const std::string value = config::format_value(key.get(Config{}));
   return value.empty() || value == "\"\"" ? "not set" : value;
 }
 
 }  // namespace detail
 
 // Returns the manual page seshat(1).
-[[nodiscard]] inline std::string program_manual() {
+[[nodiscard]] inline std::string program_man_page() {
   std::string out = detail::man_page_header("SESHAT", '1', "User Commands");
   out.append("seshat \\- ").append(detail::roff_escaped(config::kProgramSummary)) +=
       "\n.SH SYNOPSIS\n";
@@ -152,26 +154,26 @@ inline std::string default_value_text(const config::Key& key) {
   }
   out += ".SH DESCRIPTION\nWithout a subcommand,\n.B seshat\nstarts a node.\n";
   out += "The subcommands administer a cluster that is running.\n";
-  detail::append_program_flags(out);
-  detail::append_subcommands(out);
+  detail::append_options_section(out);
+  detail::append_subcommands_section(out);
   out += ".SH EXIT STATUS\nOf a subcommand:\n";
   for (std::size_t code = 0; code < kExitCodeDescriptions.size(); ++code) {
-    detail::append_item(out, std::to_string(code), kExitCodeDescriptions[code]);
+    detail::append_list_item(out, std::to_string(code), kExitCodeDescriptions[code]);
   }
   return out + ".SH SEE ALSO\n.BR seshat.toml (5),\n.BR redis\\-cli (1)\n";
 }
 
 // Returns the manual page seshat.toml(5).
-[[nodiscard]] inline std::string settings_manual() {
+[[nodiscard]] inline std::string settings_man_page() {
   std::string out = detail::man_page_header("SESHAT.TOML", '5', "File Formats");
   out += "seshat.toml \\- the configuration of a Seshat node\n.SH DESCRIPTION\n";
   out += "A TOML file. Every setting is optional.\n.PP\n";
   detail::append_paragraphs(out, config::kPrecedenceHelp);
-  for (const std::string_view section : config::sections()) {
+  for (const std::string_view section : config::section_names()) {
     out += ".SH [" + detail::roff_escaped(section) + "]\n";
-    for (const config::Key& key : config::keys()) {
+    for (const config::SettingDefinition& key : config::setting_definitions()) {
       if (key.section() != section) continue;
-      detail::append_item(out, key.name(), key.comment);
+      detail::append_list_item(out, key.name(), key.help_text);
       out += ".br\nValue: " + detail::roff_escaped(config::valid_values_text(key)) + "\n";
       out += ".br\nDefault: " + detail::roff_escaped(detail::default_value_text(key)) + "\n";
     }
@@ -188,14 +190,15 @@ inline std::string first_clause(std::string_view comment) {
   return std::string(comment.substr(0, comment.find_first_of(";\n")));
 }
 
-inline Flag flag_for_setting(const config::Key& key, std::string_view name) {
-  Flag flag = {std::string(name), first_clause(key.comment), FlagValueKind::kOther};
-  if (key.type == config::KeyType::kBoolean) flag.words = "true false";
+inline Flag flag_for_setting(const config::SettingDefinition& key, std::string_view name) {
+  Flag flag = {std::string(name), first_clause(key.help_text), FlagValueKind::kOther};
+  if (key.type == config::SettingType::kBoolean) flag.choices = "true false";
   for (const std::string_view choice : key.choices) {
-    flag.words.append(flag.words.empty() ? "" : " ").append(choice);
+    flag.choices.append(flag.choices.empty() ? "" : " ").append(choice);
   }
-  if (!flag.words.empty()) flag.value = FlagValueKind::kChoice;
-  if (key.path.ends_with("_file") || key.path.ends_with("_dir")) flag.value = FlagValueKind::kFile;
+  if (!flag.choices.empty()) flag.value_kind = FlagValueKind::kChoice;
+  if (key.path.ends_with("_file") || key.path.ends_with("_dir"))
+    flag.value_kind = FlagValueKind::kFile;
   return flag;
 }
 
@@ -214,9 +217,9 @@ inline std::string join_flag_names(const std::vector<Flag>& flags, std::string_v
   std::vector<Flag> flags = {{std::string(config::kConfigFlag),
                               detail::first_clause(config::kConfigFlagHelp), FlagValueKind::kFile}};
   for (const config::ValuelessFlag& flag : config::kValuelessFlags) {
-    flags.push_back({std::string(flag.name), detail::first_clause(flag.comment)});
+    flags.push_back({std::string(flag.name), detail::first_clause(flag.description)});
   }
-  for (const config::Key& key : config::keys()) {
+  for (const config::SettingDefinition& key : config::setting_definitions()) {
     if (!key.flag.empty()) flags.push_back(detail::flag_for_setting(key, key.flag));
     flags.push_back(detail::flag_for_setting(key, "--" + std::string(key.path)));
   }
@@ -228,12 +231,12 @@ inline std::string join_flag_names(const std::vector<Flag>& flags, std::string_v
   std::vector<Flag> flags;
   if (subcommand.command.empty()) flags = node_flags();
   for (const SubcommandFlag& flag : kSubcommandFlags) {
-    if (!has_flag(subcommand, flag)) continue;
+    if (!accepts_flag(subcommand, flag)) continue;
     const bool is_path = flag.argument == "FILE" || flag.argument == "DIR";
     const FlagValueKind value = flag.argument.empty() ? FlagValueKind::kNone
                                 : is_path             ? FlagValueKind::kFile
                                                       : FlagValueKind::kOther;
-    flags.push_back({std::string(flag.name), detail::first_clause(flag.comment), value});
+    flags.push_back({std::string(flag.name), detail::first_clause(flag.help_text), value});
   }
   return flags;
 }
@@ -255,11 +258,11 @@ inline std::vector<Flag> all_flags() {
 
 inline std::vector<Flag> flags_with_value_kind(FlagValueKind value) {
   std::vector<Flag> flags = all_flags();
-  std::erase_if(flags, [&](const Flag& flag) { return flag.value != value; });
+  std::erase_if(flags, [&](const Flag& flag) { return flag.value_kind != value; });
   return flags;
 }
 
-inline std::vector<Flag> subcommand_names() {
+inline std::vector<Flag> subcommand_completions() {
   std::vector<Flag> names;
   names.reserve(std::size(kSubcommands));
   for (const Subcommand& subcommand : kSubcommands) {
@@ -280,17 +283,18 @@ inline std::string shell_quoted(std::string_view text, std::string_view quote) {
 inline std::string fish_completion_line(const Flag& flag, std::string_view condition) {
   std::string out = "complete -c seshat -n " + shell_quoted(condition, "\\'");
   out += " -l " + flag.name.substr(2);
-  if (flag.value == FlagValueKind::kFile) out += " -r -F";
-  if (flag.value == FlagValueKind::kOther) out += " -x";
-  if (flag.value == FlagValueKind::kChoice) out += " -x -a " + shell_quoted(flag.words, "\\'");
-  return out + " -d " + shell_quoted(flag.comment, "\\'") + "\n";
+  if (flag.value_kind == FlagValueKind::kFile) out += " -r -F";
+  if (flag.value_kind == FlagValueKind::kOther) out += " -x";
+  if (flag.value_kind == FlagValueKind::kChoice)
+    out += " -x -a " + shell_quoted(flag.choices, "\\'");
+  return out + " -d " + shell_quoted(flag.help_text, "\\'") + "\n";
 }
 
 // Formats `flags` as an array for zsh's _describe function, with one 'name:help text' per line.
-inline std::string zsh_array(const std::vector<Flag>& flags) {
+inline std::string format_zsh_array(const std::vector<Flag>& flags) {
   std::string out = "(\n";
   for (const Flag& flag : flags) {
-    out += "    " + shell_quoted(flag.name + ":" + flag.comment, "'\\''") + "\n";
+    out += "    " + shell_quoted(flag.name + ":" + flag.help_text, "'\\''") + "\n";
   }
   return out + "  )\n";
 }
@@ -305,7 +309,7 @@ inline std::string bash_completion() {
       "  COMPREPLY=()\n"
       "  case ${COMP_WORDS[COMP_CWORD - 1]} in\n";
   for (const Flag& flag : flags_with_value_kind(FlagValueKind::kChoice)) {
-    out += "    " + flag.name + ")\n      COMPREPLY=($(compgen -W '" + flag.words +
+    out += "    " + flag.name + ")\n      COMPREPLY=($(compgen -W '" + flag.choices +
            "' -- \"$word\"))\n      return ;;\n";
   }
   out += "    " + join_flag_names(flags_with_value_kind(FlagValueKind::kFile), " | ") +
@@ -325,7 +329,7 @@ inline std::string bash_completion() {
          "  esac\n"
          "  if ((COMP_CWORD == 1)) && [[ $word != -* ]]; then\n"
          "    words='" +
-         join_flag_names(subcommand_names(), " ") +
+         join_flag_names(subcommand_completions(), " ") +
          "'\n"
          "  fi\n"
          "  COMPREPLY=($(compgen -W \"$words\" -- \"$word\"))\n"
@@ -340,21 +344,21 @@ inline std::string zsh_completion() {
   std::string out = "#compdef seshat\n# Made by `seshat generate`. Do not edit.\n";
   out += "local -a subcommands flags\ncase $words[CURRENT-1] in\n";
   for (const Flag& flag : flags_with_value_kind(FlagValueKind::kChoice)) {
-    out += "  " + flag.name + ") compadd -- " + flag.words + "; return ;;\n";
+    out += "  " + flag.name + ") compadd -- " + flag.choices + "; return ;;\n";
   }
   out += "  " + join_flag_names(flags_with_value_kind(FlagValueKind::kFile), "|") +
          ") _files; return ;;\n  " +
          join_flag_names(flags_with_value_kind(FlagValueKind::kNone), "|") +
          ") ;;\n  -*) return 1 ;;  # a value that only the user knows\nesac\n";
   out += "if (( CURRENT == 2 )) && [[ $PREFIX != -* ]]; then\n  subcommands=" +
-         zsh_array(subcommand_names()) +
+         format_zsh_array(subcommand_completions()) +
          "  _describe subcommand subcommands\n  return\nfi\ncase $words[2] in\n";
   for (const Subcommand& subcommand : kSubcommands) {
     if (!has_own_flags(subcommand)) continue;
     out.append("  ").append(subcommand.name).append(") flags=");
-    out += zsh_array(flags_of(subcommand)) + "  ;;\n";
+    out += format_zsh_array(flags_of(subcommand)) + "  ;;\n";
   }
-  out += "  *) flags=" + zsh_array(node_flags()) + "  ;;\nesac\n";
+  out += "  *) flags=" + format_zsh_array(node_flags()) + "  ;;\nesac\n";
   return out + "_describe flag flags\n";
 }
 
@@ -384,21 +388,21 @@ inline std::string fish_completion() {
 
 struct GeneratedFile {
   std::string_view name;
-  std::string (*text)();  // returns the contents of the file
+  std::string (*make_contents)();  // returns the contents of the file
 };
 
 inline constexpr auto kGeneratedFiles = std::to_array<GeneratedFile>({
-    {"seshat.1", program_manual},
-    {"seshat.toml.5", settings_manual},
+    {"seshat.1", program_man_page},
+    {"seshat.toml.5", settings_man_page},
     {"seshat.bash", detail::bash_completion},
     {"_seshat", detail::zsh_completion},
     {"seshat.fish", detail::fish_completion},
 });
 
 // Returns the contents of the generated file named `file`, or nullopt if there is no such file.
-[[nodiscard]] inline std::optional<std::string> generate(std::string_view file) {
+[[nodiscard]] inline std::optional<std::string> generate_file_contents(std::string_view file) {
   const auto found = std::ranges::find(kGeneratedFiles, file, &GeneratedFile::name);
-  return found == kGeneratedFiles.end() ? std::nullopt : std::optional(found->text());
+  return found == kGeneratedFiles.end() ? std::nullopt : std::optional(found->make_contents());
 }
 
 }  // namespace seshat::cli

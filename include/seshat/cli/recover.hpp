@@ -30,7 +30,7 @@ namespace seshat::cli {
 
 namespace detail {
 
-inline std::string other_members_text(const StoppedNode& node) {
+inline std::string other_members_text(const StoppedNodeSummary& node) {
   std::string others;
   for (const auto& [id, info] : node.membership.members) {
     if (id == node.identity.id || info.state == MemberState::kRemoved) continue;
@@ -50,35 +50,37 @@ inline std::string shard_list_text(const std::vector<GroupId>& shards) {
   return text;
 }
 
-inline bool has_sql(const StoppedNode& node) {
-  return std::ranges::count(node.groups, GroupKind::kSql, &StoppedNode::Group::kind) != 0;
+inline bool has_sql(const StoppedNodeSummary& node) {
+  return std::ranges::count(node.groups, GroupKind::kSql, &StoppedNodeSummary::GroupLogEnd::kind) !=
+         0;
 }
 
 // Returns one line of text per shard and one for the SQL group, each with the group's last Raft log
 // position. Returns an empty string for a cluster with one shard and no SQL.
-inline std::string log_positions_text(const StoppedNode& node) {
+inline std::string log_positions_text(const StoppedNodeSummary& node) {
   const bool has_shards =
-      std::ranges::count(node.groups, GroupKind::kData, &StoppedNode::Group::kind) > 1;
+      std::ranges::count(node.groups, GroupKind::kData, &StoppedNodeSummary::GroupLogEnd::kind) > 1;
   std::string text;
-  for (const auto& [id, kind, term, last, last_write_ms] : node.groups) {
+  for (const auto& [id, kind, term, last_index, last_write_ms] : node.groups) {
     if (kind == GroupKind::kData && !has_shards && !has_sql(node)) continue;
     std::string name = kind == GroupKind::kSql ? "SQL" : "shard " + std::to_string(id.value);
     name.resize(16, ' ');
-    text += name + "term " + std::to_string(term.value) + ", entry " + std::to_string(last.value) +
+    text += name + "term " + std::to_string(term.value) + ", entry " +
+            std::to_string(last_index.value) +
             (last_write_ms == 0 ? "" : ", last write " + time_text(last_write_ms)) + "\n";
   }
   return text;
 }
 
 // Describes the data that a recovery loses, as a list for the user.
-inline std::string losses_text(const RecoveryLosses& losses) {
+inline std::string describe_data_loss(const RecoveryLosses& losses) {
   constexpr std::size_t kMaxListedCommands = 20;
   constexpr std::size_t kMaxListedDatabases = 32;
   std::string text;
   for (const KeySet& keys : {KeySet{losses.keys.slots}, KeySet{{}, losses.keys.databases}}) {
     if (!keys.empty())
       text += "- LOST: all keys of " +
-              keys.text(keys.slots.empty() ? kMaxListedDatabases : kKeyUnitCount) + ".\n";
+              keys.to_string(keys.slots.empty() ? kMaxListedDatabases : kKeyUnitCount) + ".\n";
   }
   if (!losses.missing_shards.empty()) {
     text += "  This node has replicas of only some shards; it lacks " +
@@ -88,20 +90,21 @@ inline std::string losses_text(const RecoveryLosses& losses) {
     text += "  They have moved to another shard, and their new copy has not reached this node.\n";
   }
   if (!losses.outdated_keys.empty())
-    text += "- LOST: all changes of " + losses.outdated_keys.text() +
+    text += "- LOST: all changes of " + losses.outdated_keys.to_string() +
             " since they moved to another shard. This node has only their old copy.\n";
-  if (losses.sql == RecoveryLosses::Sql::kAll)
+  if (losses.sql == RecoveryLosses::SqlLoss::kAll)
     text +=
         "- LOST: the SQL database. This node has no copy of it, and would create an empty one.\n";
-  if (losses.sql == RecoveryLosses::Sql::kLaterCommits)
+  if (losses.sql == RecoveryLosses::SqlLoss::kLaterCommits)
     text +=
         "- LOST: all SQL commits since this node last had the primary or a replica, although its "
         "log\n  is newer. Its copy needed a rewind or a clone.\n";
-  if (losses.torn.empty()) return text;
+  if (losses.torn_commands.empty()) return text;
   text += "- Commands over several shards that are kept only in part: " +
-          std::to_string(losses.torn.size()) + ".\n";
+          std::to_string(losses.torn_commands.size()) + ".\n";
   for (const auto& [keys, lost_shards] :
-       std::span(losses.torn).first(std::min(losses.torn.size(), kMaxListedCommands))) {
+       std::span(losses.torn_commands)
+           .first(std::min(losses.torn_commands.size(), kMaxListedCommands))) {
     text += "  One has changed";
     for (const std::string& key : keys) append_quoted(text += ' ', key.substr(0, 60));
     text += ", but its part in shard " + shard_list_text(lost_shards) + " is lost.\n";
@@ -109,7 +112,7 @@ inline std::string losses_text(const RecoveryLosses& losses) {
   return text;
 }
 
-inline std::string recovery_risks_text(const StoppedNode& node) {
+inline std::string recovery_risks_text(const StoppedNodeSummary& node) {
   std::string text =
       "- Writes that had not reached this node are lost, even if they were acknowledged.\n";
   if (node.identity.removed) {
@@ -122,7 +125,7 @@ inline std::string recovery_risks_text(const StoppedNode& node) {
     text +=
         "- Keys and SQL may end at different moments. Commands of at_commit from between these\n  "
         "moments may be missing, or run twice.\n";
-  const std::uint64_t uncommitted_count = node.last - node.committed;
+  const std::uint64_t uncommitted_count = node.last_index - node.commit_index;
   if (uncommitted_count != 0) {
     text += "- The end of the log is kept, although the last " +
             entry_count_text(uncommitted_count) + " may never have been acknowledged.\n";
@@ -137,7 +140,8 @@ inline std::string recovery_risks_text(const StoppedNode& node) {
 }  // namespace detail
 
 // Describes a stopped node's data: its cluster, last write and key count. `now_ms` is Unix time.
-[[nodiscard]] inline std::string text_of(const StoppedNode& node, std::uint64_t now_ms) {
+[[nodiscard]] inline std::string describe_stopped_node(const StoppedNodeSummary& node,
+                                                       std::uint64_t now_ms) {
   const std::string id = std::to_string(node.identity.id.value);
   const std::string cluster = node.identity.cluster_id.empty()
                                   ? " of a cluster without an id"
@@ -147,11 +151,12 @@ inline std::string recovery_risks_text(const StoppedNode& node) {
          detail::other_members_text(node) + "\nlast write      " +
          (age.empty() ? "at an unknown time" : time_text(node.last_write_ms) + ", " + age) +
          (detail::has_sql(node) ? ", of a key; SQL may be newer" : "") + " (term " +
-         std::to_string(node.last_term.value) + ", entry " + std::to_string(node.last.value) +
+         std::to_string(node.last_term.value) + ", entry " + std::to_string(node.last_index.value) +
          ")\nkeys            " + std::to_string(node.key_count) +
-         (node.applied == node.last
+         (node.applied_index == node.last_index
               ? ""
-              : ", not counting the last " + detail::entry_count_text(node.last - node.applied)) +
+              : ", not counting the last " +
+                    detail::entry_count_text(node.last_index - node.applied_index)) +
          "\n" + detail::log_positions_text(node);
 }
 
@@ -159,8 +164,9 @@ namespace detail {
 
 // Returns the data directory that the arguments name. Prints an error and returns nullopt if they
 // are invalid or name none.
-inline std::optional<std::string> data_dir_of(const Arguments& arguments,
-                                              const Environment& environment, std::ostream& err) {
+inline std::optional<std::string> data_dir_from_arguments(const Arguments& arguments,
+                                                          const Environment& environment,
+                                                          std::ostream& err) {
   const CommandLine line = parse_command_line(arguments, environment);
   for (const Problem& problem : line.problems) err << "seshat recover: " << problem.text() << "\n";
   if (!line.problems.empty()) return std::nullopt;
@@ -171,9 +177,9 @@ inline std::optional<std::string> data_dir_of(const Arguments& arguments,
 
 // Prints what the directory contains and what a recovery would lose. Returns nullopt if the
 // recovery may proceed, or an exit code if it is refused or unnecessary.
-inline std::optional<int> show_recovery_plan(const std::string& data_dir, bool force,
-                                             std::ostream& out, std::ostream& err) {
-  const Result<StoppedNode> node = recover_stopped_node(data_dir, RecoveryMode::kPlan);
+inline std::optional<int> print_and_check_plan(const std::string& data_dir, bool force,
+                                               std::ostream& out, std::ostream& err) {
+  const Result<StoppedNodeSummary> node = recover_stopped_node(data_dir, RecoveryMode::kDryRun);
   if (!node) {
     err << "seshat recover: " << node.error().text
         << "\nNothing was changed. If this directory can't be used, recover that of another "
@@ -181,12 +187,12 @@ inline std::optional<int> show_recovery_plan(const std::string& data_dir, bool f
     return kRefused;
   }
   if (!node->is_only_voter && !node->has_data()) {
-    err << "seshat recover: " << node->data_dir << kNothingToRecover << "\n";
+    err << "seshat recover: " << node->data_dir << kNothingToRecoverMessage << "\n";
     return kRefused;
   }
-  out << text_of(*node, LeaderClock::wall_ms()) << "\n";
+  out << describe_stopped_node(*node, LeaderClock::system_time_ms()) << "\n";
   if (!node->is_only_voter) {
-    out << losses_text(node->losses) << recovery_risks_text(*node) << "\n";
+    out << describe_data_loss(node->losses) << recovery_risks_text(*node) << "\n";
     if (force || !node->losses.includes_old_data()) return std::nullopt;
     err << "seshat recover: nothing was changed, because more than the last writes would be lost. "
            "Recover another node, or restore a backup. --yes --force accepts this loss.\n";
@@ -198,13 +204,13 @@ inline std::optional<int> show_recovery_plan(const std::string& data_dir, bool f
 }
 
 // Runs `seshat recover --shards`, and returns the exit code.
-inline int recover_shards(const std::string& data_dir, bool is_confirmed, std::ostream& out,
-                          std::ostream& err) {
+inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, std::ostream& out,
+                              std::ostream& err) {
   const auto refuse = [&](const std::string& why) {
     err << "seshat recover: " << why << "\n";
     return kRefused;
   };
-  const Result<StoppedNode> node = recover_stopped_node(data_dir, RecoveryMode::kPlan);
+  const Result<StoppedNodeSummary> node = recover_stopped_node(data_dir, RecoveryMode::kDryRun);
   if (!node) return refuse(node.error().text);
   if (!node->has_lost_nodes) {
     return refuse(
@@ -217,7 +223,7 @@ inline int recover_shards(const std::string& data_dir, bool is_confirmed, std::o
                   ". They would lack old keys. Restore a backup; seshat recover without --shards "
                   "shows what this node alone can keep. Nothing was changed");
   }
-  const std::string shards = shard_list_text(node->stuck_shards);
+  const std::string shards = shard_list_text(node->shards_without_quorum);
   out << "Node " << node->identity.id.value << " has the last replica of these shards: "
       << (shards.empty() ? "none that it knows of" : shards)
       << "\n\n- Writes that had not reached this node are lost, even if they were acknowledged.\n"
@@ -230,7 +236,7 @@ inline int recover_shards(const std::string& data_dir, bool is_confirmed, std::o
            "repeat this command with --yes.\n";
     return kRefused;
   }
-  if (const auto done = recover_stopped_node(data_dir, RecoveryMode::kShards); !done)
+  if (const auto done = recover_stopped_node(data_dir, RecoveryMode::kTakeOverShards); !done)
     return refuse(done.error().text);
   if (const auto chowned = backup::chown_to_directory_owner(data_dir); !chowned)
     return refuse(chowned.error().text);
@@ -242,15 +248,16 @@ inline int recover_shards(const std::string& data_dir, bool is_confirmed, std::o
 
 // Runs `seshat recover`, and returns the exit code. `arguments` may contain --yes, --force,
 // --shards, and node flags that name the data directory.
-[[nodiscard]] inline int recover(Arguments arguments, const Environment& environment,
-                                 std::ostream& out, std::ostream& err) {
+[[nodiscard]] inline int run_recover(Arguments arguments, const Environment& environment,
+                                     std::ostream& out, std::ostream& err) {
   const bool is_confirmed = std::erase(arguments, "--yes") != 0;
   const bool force = std::erase(arguments, "--force") != 0;
   const bool only_shards = std::erase(arguments, "--shards") != 0;
-  const std::optional<std::string> data_dir = detail::data_dir_of(arguments, environment, err);
+  const std::optional<std::string> data_dir =
+      detail::data_dir_from_arguments(arguments, environment, err);
   if (!data_dir) return kBadUsage;
-  if (only_shards) return detail::recover_shards(*data_dir, is_confirmed, out, err);
-  if (const std::optional<int> code = detail::show_recovery_plan(*data_dir, force, out, err))
+  if (only_shards) return detail::run_recover_shards(*data_dir, is_confirmed, out, err);
+  if (const std::optional<int> code = detail::print_and_check_plan(*data_dir, force, out, err))
     return *code;
   if (!is_confirmed) {
     out << "Nothing was changed. To make a new cluster from this directory, with this node as its\n"
@@ -258,7 +265,8 @@ inline int recover_shards(const std::string& data_dir, bool is_confirmed, std::o
     return kRefused;
   }
   out.flush();
-  const Result<StoppedNode> node = recover_stopped_node(*data_dir, RecoveryMode::kCluster);
+  const Result<StoppedNodeSummary> node =
+      recover_stopped_node(*data_dir, RecoveryMode::kNewCluster);
   if (!node) {
     err << "seshat recover: " << node.error().text << "\n";
     return kRefused;

@@ -38,15 +38,17 @@ namespace detail {
 
 // Formats the reply of SESHAT.MOVES as one line of progress.
 inline std::string move_progress_text(const resp::Value& status) {
-  std::string text = cell(status, "percent") + "%, " + cell(status, "step");
-  if (const auto bytes = number(status, "sent-bytes"); bytes > 100'000U)
+  std::string text = field_as_text(status, "percent") + "%, " + field_as_text(status, "step");
+  if (const auto bytes = field_as_number(status, "sent-bytes"); bytes > 100'000U)
     text += " (" + size_text(*bytes) + " copied)";
-  return cell(status, "problem").empty() ? text : text + "; waiting: " + cell(status, "problem");
+  return field_as_text(status, "problem").empty()
+             ? text
+             : text + "; waiting: " + field_as_text(status, "problem");
 }
 
-inline std::vector<std::string> move_request(const Options& options) {
+inline std::vector<std::string> build_move_request(const Options& options) {
   if (options.cancels_move) return {"SESHAT.RESHARD", "CANCEL"};
-  std::vector<std::string> words = request_words(options);
+  std::vector<std::string> words = build_request(options);
   if (options.keeps_database_0) words.emplace_back("KEEPDB0");
   if (options.subcommand->is_move)
     words.insert(words.begin() + 1, {options.slots.empty() ? "DATABASE" : "SLOTS",
@@ -57,13 +59,15 @@ inline std::vector<std::string> move_request(const Options& options) {
 // Returns connection options for each member, starting with the node that the user named.
 inline std::vector<Options> options_for_each_member(const Options& options, Client& client) {
   std::vector<Options> members = {options};
-  members[0].timeout_ms = 0;
-  members[0].answer_timeout_ms = 5'000;
-  const Result<resp::Value> listed = client.ask({"SESHAT.MEMBERS"}, deadline_in_ms(5'000));
+  members[0].retry_timeout_ms = 0;
+  members[0].reply_timeout_ms = 5'000;
+  const Result<resp::Value> listed = client.call({"SESHAT.MEMBERS"}, deadline_after_ms(5'000));
   if (!listed) return members;
   for (const resp::Value& member : listed->elements) {
-    std::optional<HostPort> address = split_address(cell(member, "client-addr"));
-    if (!address || cell(member, "self") == "yes" || cell(member, "state") == "removed") continue;
+    std::optional<HostPort> address = split_address(field_as_text(member, "client-addr"));
+    if (!address || field_as_text(member, "self") == "yes" ||
+        field_as_text(member, "state") == "removed")
+      continue;
     if (options.tls && address->host != options.address.host) address->port = options.address.port;
     members.push_back(members[0]);
     members.back().address = *address;
@@ -79,8 +83,8 @@ inline std::string sharding_warning(const std::vector<Options>& members, bool di
   std::size_t reply_count = 0;
   for (const Options& member : members) {
     std::unique_ptr<Client> client;
-    const Answer info = request_once(member, {"INFO", "stats"}, client);
-    reply_count += info.code == kDone ? 1 : 0;
+    const CommandOutcome info = connect_and_call(member, {"INFO", "stats"}, client);
+    reply_count += info.exit_code == kDone ? 1 : 0;
     for (const std::string_view line : split(info.reply.text, "\r\n")) {
       const std::uint64_t count =
           parse_number<std::uint64_t>(line.substr(line.find(':') + 1)).value_or(0);
@@ -94,10 +98,10 @@ inline std::string sharding_warning(const std::vector<Options>& members, bool di
       std::to_string(reply_count) + " of " + std::to_string(members.size()) +
       " nodes have counted:\n\n";
   if (divides_database_0)
-    text += "  " + count_text(cross_slot_count) +
+    text += "  " + format_with_commas(cross_slot_count) +
             " commands that need keys of different slots in database 0 together (RENAME, SUNION, "
             "scripts ...)\n";
-  text += "  " + count_text(cross_database_count) +
+  text += "  " + format_with_commas(cross_database_count) +
           " commands that need two databases together (MOVE, SWAPDB, SELECT in a transaction "
           "...)\n\nTo do "
           "it anyway, add --force.";
@@ -111,34 +115,35 @@ inline std::string sharding_warning(const std::vector<Options>& members, bool di
 // Polls the members until the resharding plan with the id `plan` has ended, and returns the last
 // reply of SESHAT.MOVES. Prints the progress every five seconds, and whenever the cluster starts to
 // copy another set of keys.
-inline Answer await_reshard_plan(const std::vector<Options>& members, std::uint64_t plan,
-                                 std::uint64_t timeout_ms, std::ostream& err) {
-  Deadline deadline = deadline_in_ms(timeout_ms);
-  Deadline next_report_at = deadline_in_ms(5'000);
+inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, std::uint64_t plan,
+                                           std::uint64_t timeout_ms, std::ostream& err) {
+  Deadline deadline = deadline_after_ms(timeout_ms);
+  Deadline next_report_at = deadline_after_ms(5'000);
   std::string step;
   for (std::size_t member_index = 0;; std::this_thread::sleep_for(kMinRetryDelay)) {
     std::unique_ptr<Client> client;
-    Answer status = request_once(members[member_index % members.size()], {"SESHAT.MOVES"}, client);
-    if (status.code != kDone || number(status.reply, "plan") < plan) {
+    CommandOutcome status =
+        connect_and_call(members[member_index % members.size()], {"SESHAT.MOVES"}, client);
+    if (status.exit_code != kDone || field_as_number(status.reply, "plan") < plan) {
       if (++member_index >= members.size() && SteadyClock::now() > deadline)
         return {kInProgress,
                 "no node reports the progress. The change continues when the cluster runs; see "
                 "`seshat shards`"};
       continue;
     }
-    deadline = deadline_in_ms(timeout_ms);
-    if (number(status.reply, "plan") > plan)
+    deadline = deadline_after_ms(timeout_ms);
+    if (field_as_number(status.reply, "plan") > plan)
       return {kInProgress, "another change has begun since; see `seshat shards`"};
-    if (cell(status.reply, "state") != "active") return status;
-    const std::string current_step = cell(status.reply, "step");
+    if (field_as_text(status.reply, "state") != "active") return status;
+    const std::string current_step = field_as_text(status.reply, "step");
     const bool is_new = current_step.starts_with("copying") &&
-                        cell(status.reply, "problem").empty() &&
+                        field_as_text(status.reply, "problem").empty() &&
                         std::exchange(step, current_step) != current_step;
     if (!is_new && SteadyClock::now() < next_report_at) continue;
-    next_report_at = deadline_in_ms(5'000);
+    next_report_at = deadline_after_ms(5'000);
     err << move_progress_text(status.reply) << "\n" << std::flush;
     // If this member reports a problem, poll the next one: this member may be partitioned away.
-    if (!cell(status.reply, "problem").empty()) ++member_index;
+    if (!field_as_text(status.reply, "problem").empty()) ++member_index;
   }
 }
 
@@ -146,35 +151,39 @@ inline Answer await_reshard_plan(const std::vector<Options>& members, std::uint6
 
 // Returns the progress line that `seshat shards` prints while keys move, or else an empty string.
 [[nodiscard]] inline std::string active_move_text(Client& client) {
-  const Result<resp::Value> status = client.ask({"SESHAT.MOVES"}, detail::deadline_in_ms(5'000));
-  if (!status || detail::cell(*status, "state") != "active") return {};
-  return "Under way: " + detail::cell(*status, "goal") + ": " +
+  const Result<resp::Value> status =
+      client.call({"SESHAT.MOVES"}, detail::deadline_after_ms(5'000));
+  if (!status || detail::field_as_text(*status, "state") != "active") return {};
+  return "Under way: " + detail::field_as_text(*status, "goal") + ": " +
          detail::move_progress_text(*status) + "\n";
 }
 
 // Runs `seshat reshard` or `seshat move`, and returns the exit code.
-[[nodiscard]] inline int move_keys(const Options& options, std::ostream& out, std::ostream& err) {
+[[nodiscard]] inline int run_reshard_or_move(const Options& options, std::ostream& out,
+                                             std::ostream& err) {
   std::unique_ptr<Client> client;
-  detail::Answer answer = detail::ask(options, detail::move_request(options), client, err);
-  const bool divides = answer.problem.starts_with(move_plans::kDividesDatabase0);
-  if (divides || answer.problem.starts_with(move_plans::kSeparatesDatabases))
-    answer.problem =
+  detail::CommandOutcome answer =
+      detail::call_with_retries(options, detail::build_move_request(options), client, err);
+  const bool divides = answer.error_message.starts_with(move_plans::kDividesDatabase0Error);
+  if (divides || answer.error_message.starts_with(move_plans::kSeparatesDatabasesError))
+    answer.error_message =
         detail::sharding_warning(detail::options_for_each_member(options, *client), divides);
-  if (answer.code != kDone) return detail::fail(options, answer, out, err);
+  if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
   std::string message = answer.reply.text;
   if (const auto plan = parse_number<std::uint64_t>(message.substr(message.find(' ') + 1))) {
     if (!options.cancels_move)
       err << "The cluster continues by itself after Ctrl-C; --cancel stops it.\n";
-    answer = detail::await_reshard_plan(detail::options_for_each_member(options, *client), *plan,
-                                        options.timeout_ms, err);
-    if (answer.code != kDone) return detail::fail(options, answer, out, err);
-    const bool is_cancelled = detail::cell(answer.reply, "state") == "cancelled";
-    message = (is_cancelled ? "cancelled at " + detail::cell(answer.reply, "percent") + "%: "
-                            : "done: ") +
-              detail::cell(answer.reply, "goal");
+    answer = detail::wait_for_reshard_end(detail::options_for_each_member(options, *client), *plan,
+                                          options.retry_timeout_ms, err);
+    if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
+    const bool is_cancelled = detail::field_as_text(answer.reply, "state") == "cancelled";
+    message =
+        (is_cancelled ? "cancelled at " + detail::field_as_text(answer.reply, "percent") + "%: "
+                      : "done: ") +
+        detail::field_as_text(answer.reply, "goal");
     if (is_cancelled) message += "; `seshat shards` shows what has moved";
     if (is_cancelled && !options.cancels_move)
-      return detail::fail(options, {kInProgress, message}, out, err);
+      return detail::report_failure(options, {kInProgress, message}, out, err);
   }
   out << (options.json ? json_line({{"ok", true}, {"message", message}}) : message + "\n");
   return kDone;

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cli/restore.hpp - `seshat restore` and `seshat backup verify`: make a cluster from a backup.
 //
-//   --data-dir   FILE ──> RestoredDatabase, NewCluster ──> a new data directory, in one pass
+//   --data-dir   FILE ──> DatabaseRestorer, NewClusterWriter ──> a new data directory, in one pass
 //   verify       the same, into a temporary directory
-//   --into       FILE ── is it complete and undamaged? ──> RunningCluster
+//   --into       FILE ── is it complete and undamaged? ──> ClusterWriter
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_RESTORE_HPP
@@ -28,44 +28,44 @@ namespace detail {
 inline std::string start_node_hint(const Options& options) {
   if (options.targets_running_cluster) return {};
   return "; start the node with your settings, or with: seshat --data-dir " + options.data_dir +
-         (options.id == 1 ? "" : " --id " + std::to_string(options.id));
+         (options.node_id == 1 ? "" : " --id " + std::to_string(options.node_id));
 }
 
 // Opens `file` as a Seshat backup or a Redis dump. `on_sql` receives the backup's SQL database in
 // chunks, if there is one.
-inline Result<std::unique_ptr<backup::Source>> open_backup_source(
+inline Result<std::unique_ptr<backup::RecordSource>> open_backup_source(
     const Options& options, backup::InputFile& file, const backup::Writer::Write& on_sql = {}) {
   const auto read = [&file](char* into, std::size_t size) { return file.read(into, size); };
-  if (backup::is_rdb(file.beginning())) {
+  if (backup::has_rdb_magic(file.first_bytes())) {
     auto dump = backup::RdbReader::open(read);
     if (!dump) return dump.error();
-    if (options.skips_unsupported) (*dump)->skip_unsupported();
-    return std::unique_ptr<backup::Source>(*std::move(dump));
+    if (options.skips_unsupported) (*dump)->skip_unsupported_types();
+    return std::unique_ptr<backup::RecordSource>(*std::move(dump));
   }
   auto reader = backup::Reader::open(read, on_sql);
   if (!reader) return reader.error();
-  return std::unique_ptr<backup::Source>(*std::move(reader));
+  return std::unique_ptr<backup::RecordSource>(*std::move(reader));
 }
 
 // Returns a per-record callback that shows how much of `file` has been read.
-inline auto progress_callback(const backup::InputFile& file, Progress& progress) {
+inline auto progress_callback(const backup::InputFile& file, ProgressLine& progress) {
   return [&](std::uint64_t count) {
-    if (progress.is_due())
-      progress.show(file.read_bytes(), file.size_bytes(), count, file.read_bytes());
+    if (progress.is_redraw_due())
+      progress.redraw(file.bytes_read(), file.size_bytes(), count, file.bytes_read());
   };
 }
 
-inline Result<void> copy_backup_to(backup::Sink& sink, backup::Source& source,
+inline Result<void> copy_backup_to(backup::RecordSink& sink, backup::RecordSource& source,
                                    const backup::InputFile& file, std::ostream& err,
                                    BackupSummary& summary) {
-  Progress progress(err);
+  ProgressLine progress(err);
   const Result<std::uint64_t> copied =
-      backup::copy(source, sink, progress_callback(file, progress));
+      backup::copy_records(source, sink, progress_callback(file, progress));
   if (!copied) return copied.error();
   report_skipped_keys(source, err);
   summary.info = source.info();
   summary.key_count = *copied;
-  summary.size_bytes = file.read_bytes();
+  summary.size_bytes = file.bytes_read();
   return {};
 }
 
@@ -82,7 +82,7 @@ inline Result<backup::RecordStats> validate_backup_file(const Options& options,
     return Result<void>();
   });
   if (!source) return source.error();
-  Progress progress(err);
+  ProgressLine progress(err);
   Result<backup::RecordStats> contents =
       backup::collect_record_stats(**source, progress_callback(file, progress));
   if (contents && (has_sql || (*source)->info().has_sql_file || contents->user_count != 0))
@@ -92,19 +92,20 @@ inline Result<backup::RecordStats> validate_backup_file(const Options& options,
   return contents;
 }
 
-inline Answer restore_into_cluster(const Options& options, backup::InputFile& file,
-                                   std::ostream& err, BackupSummary& summary) {
+inline CommandOutcome restore_into_cluster(const Options& options, backup::InputFile& file,
+                                           std::ostream& err, BackupSummary& summary) {
   const Result<backup::RecordStats> contents = validate_backup_file(options, file, err);
   const auto source = contents ? open_backup_source(options, file) : contents.error();
-  if (!source) return refusal(file.name() + ": " + source.error().text + "; nothing was written");
+  if (!source)
+    return refused_outcome(file.name() + ": " + source.error().text + "; nothing was written");
   // Test the connection first, because retrying would not fix a wrong address or password.
   std::unique_ptr<Client> client;
-  if (Answer reached = connect(options, client); reached.code != kDone) return reached;
-  RunningCluster cluster(options, err);
-  Result<void> done = cluster.prepare(*contents);
+  if (CommandOutcome reached = connect(options, client); reached.exit_code != kDone) return reached;
+  ClusterWriter cluster(options, err);
+  Result<void> done = cluster.check_can_restore(*contents);
   if (done) done = copy_backup_to(cluster, **source, file, err, summary);
   if (done) return {kDone};
-  if (!cluster.may_have_written_keys()) return refusal(done.error().text);
+  if (!cluster.may_have_written_keys()) return refused_outcome(done.error().text);
   return {
       kInProgress,
       done.error().text + ". Some keys were written: repeat the command with --force to write all"};
@@ -113,7 +114,8 @@ inline Answer restore_into_cluster(const Options& options, backup::InputFile& fi
 // ---- Into a data directory ----------------------------------------------------------------------
 
 // Reads the SQL database of a backup made by Seshat 1.0, which stored it in a separate file.
-inline Result<void> read_legacy_sql_file(const std::string& location, const backup::Info& keys,
+inline Result<void> read_legacy_sql_file(const std::string& location,
+                                         const backup::BackupInfo& keys,
                                          const backup::Writer::Write& on_sql) {
   Result<backup::InputFile> file =
       backup::InputFile::open(location + std::string(backup::kSqlSuffix));
@@ -126,28 +128,29 @@ inline Result<void> read_legacy_sql_file(const std::string& location, const back
 
 // Returns whether the backup was made after the --until time. Users see a backup's time rounded
 // down to seconds, so an --until equal to that rounded time is accepted.
-inline bool is_newer_than_restore_time(const backup::Info& info, const Options& options) {
+inline bool is_newer_than_restore_time(const backup::BackupInfo& info, const Options& options) {
   return options.until_us && *options.until_us / 1000 < info.taken_at_ms &&
          *options.until_us != info.taken_at_ms / 1000 * 1'000'000;
 }
 
-inline Result<void> restore_into_new_cluster(NewCluster& cluster, const Options& options,
+inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster, const Options& options,
                                              backup::InputFile& file, std::ostream& err,
                                              BackupSummary& summary) {
-  std::optional<postgres::RestoredDatabase> database;
+  std::optional<postgres::DatabaseRestorer> database;
   const auto on_sql = [&](std::string_view bytes) -> Result<void> {
     if (options.without_sql) return {};
     if (!database) {
-      Result<postgres::Home> home = postgres::Home::open(cluster.staging_dir(), options.sql.user);
+      Result<postgres::PostgresHome> home =
+          postgres::PostgresHome::open(cluster.staging_dir(), options.sql.user);
       if (!home) return home.error();
       database.emplace(*std::move(home), options.sql);
     }
     summary.sql_size_bytes += bytes.size();
-    return database->write(bytes);
+    return database->unpack_backup_chunk(bytes);
   };
   const auto source = open_backup_source(options, file, on_sql);
   if (!source) return source.error();
-  const backup::Info& info = (*source)->info();
+  const backup::BackupInfo& info = (*source)->info();
   summary.info = info;
   if (is_newer_than_restore_time(info, options))
     return Error{"this backup was made after " + format_iso_time(*options.until_us) +
@@ -160,52 +163,55 @@ inline Result<void> restore_into_new_cluster(NewCluster& cluster, const Options&
     const Result<std::uint64_t> until_us =
         database->finish(info.taken_at_ms, options.until_us, options.force);
     if (!until_us) return until_us.error();
-    for (const std::string& name : database->unusable())
+    for (const std::string& name : database->unusable_databases())
       err << "seshat: the database " << name << " is restored, but can't be opened\n";
     if (options.until_us)
       summary.sql_restored_to_us = *until_us != 0 ? *until_us : info.taken_at_ms * 1000;
   }
-  const std::uint64_t shards = options.shards != 0
-                                   ? options.shards
+  const std::uint64_t shards = options.shard_count != 0
+                                   ? options.shard_count
                                    : std::clamp<std::uint64_t>(info.shards.size(), 1, kMaxShards);
   const bool has_databases_above_15 = info.has_databases_above_15 || info.shards.size() == 1;
-  const Result<void> begun = cluster.begin(
-      {options.id, shards, info.keeps_database_0, has_databases_above_15, database.has_value()});
+  const Result<void> begun =
+      cluster.start_node_and_wait({options.node_id, shards, info.is_database_0_unsharded,
+                                   has_databases_above_15, database.has_value()});
   UserCountingSink sink(cluster, summary);
   return begun ? copy_backup_to(sink, **source, file, err, summary) : begun;
 }
 
-inline Answer restore_from(const std::string& location, const Options& options, std::ostream& err,
-                           BackupSummary& summary) {
+inline CommandOutcome restore_from_file(const std::string& location, const Options& options,
+                                        std::ostream& err, BackupSummary& summary) {
   Result<backup::InputFile> file = backup::InputFile::open(location);
-  if (!file) return refusal(file.error().text);
+  if (!file) return refused_outcome(file.error().text);
   summary.file = file->name();
   if (options.targets_running_cluster) return restore_into_cluster(options, *file, err, summary);
   const std::string result = options.verify ? "" : "; nothing was written";
-  const auto cluster = NewCluster::create(options.data_dir);
-  if (!cluster) return refusal(cluster.error().text + result);
+  const auto cluster = NewClusterWriter::create(options.data_dir);
+  if (!cluster) return refused_outcome(cluster.error().text + result);
   const Result<void> filled = restore_into_new_cluster(**cluster, options, *file, err, summary);
-  return filled ? Answer{kDone} : refusal(file->name() + ": " + filled.error().text + result);
+  return filled ? CommandOutcome{kDone}
+                : refused_outcome(file->name() + ": " + filled.error().text + result);
 }
 
 // Chooses a backup and restores it. A file name shows only when its backup began, so the chosen
 // backup may turn out to be newer than --until. In that case the next older backup is tried.
-inline Answer restore(const Options& options, std::ostream& err, BackupSummary& summary) {
+inline CommandOutcome choose_and_restore_backup(const Options& options, std::ostream& err,
+                                                BackupSummary& summary) {
   for (std::optional<std::uint64_t> begun_by_us = options.until_us;;) {
-    const Result<std::string> location = choose_backup(options.argument, begun_by_us);
-    if (!location) return refusal(location.error().text);
+    const Result<std::string> location = choose_backup_to_restore(options.argument, begun_by_us);
+    if (!location) return refused_outcome(location.error().text);
     summary = {};
-    Answer answer = restore_from(*location, options, err, summary);
+    CommandOutcome answer = restore_from_file(*location, options, err, summary);
     if (*location == options.argument || !is_newer_than_restore_time(summary.info, options))
       return answer;
     begun_by_us =
-        backup_time_from_name_us(location->substr(location->rfind("seshat-"))).value_or(1) - 1;
+        parse_backup_time_us(location->substr(location->rfind("seshat-"))).value_or(1) - 1;
   }
 }
 
 // Returns a private temporary directory for `backup verify`, and a lock on it. Reuses a directory
 // that a killed run has left behind.
-inline Result<std::pair<std::string, backup::FileHandle>> scratch_directory() {
+inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_directory() {
   for (int number = 0;; ++number) {
     const std::string path =
         backup::temporary_directory() + "/seshat-verify-" + std::to_string(number);
@@ -224,10 +230,10 @@ inline Result<std::pair<std::string, backup::FileHandle>> scratch_directory() {
 // Runs `seshat restore`, and returns the exit code.
 [[nodiscard]] inline int restore(const Options& options, std::ostream& out, std::ostream& err) {
   BackupSummary summary;
-  const detail::Answer answer = detail::restore(options, err, summary);
-  if (answer.code != kDone || options.json)
+  const detail::CommandOutcome answer = detail::choose_and_restore_backup(options, err, summary);
+  if (answer.exit_code != kDone || options.json)
     return detail::report_backup_result(options, answer, summary, out, err);
-  out << "restored " << contents_text(summary) << " from " << summary.file
+  out << "restored " << describe_backup_contents(summary) << " from " << summary.file
       << detail::start_node_hint(options)
       << (summary.sql_size_bytes != 0 ? " --sql.enabled true" : "") << "\n"
       << std::flush;
@@ -236,13 +242,14 @@ inline Result<std::pair<std::string, backup::FileHandle>> scratch_directory() {
 
 // Runs `seshat backup verify`, and returns the exit code.
 [[nodiscard]] inline int verify_backup(Options options, std::ostream& out, std::ostream& err) {
-  const auto scratch = detail::scratch_directory();
-  if (!scratch) return detail::fail(options, detail::refusal(scratch.error().text), out, err);
+  const auto scratch = detail::acquire_scratch_directory();
+  if (!scratch)
+    return detail::report_failure(options, detail::refused_outcome(scratch.error().text), out, err);
   options.data_dir = scratch->first + "/data";
   std::error_code ignored;
   std::filesystem::remove_all(options.data_dir, ignored);
   BackupSummary summary;
-  const detail::Answer answer = detail::restore(options, err, summary);
+  const detail::CommandOutcome answer = detail::choose_and_restore_backup(options, err, summary);
   std::filesystem::remove_all(scratch->first, ignored);
   const int code = detail::report_backup_result(options, answer, summary, out, err);
   if (code == kDone && !options.json) out << "verified: a trial restore has succeeded\n";

@@ -56,7 +56,7 @@ using Words = std::vector<std::string_view>;
 
 // Calls add() with the commands that write the next batch of a collection's elements. Returns
 // whether more elements may remain.
-inline bool commands_for_elements(const backup::Record& record, backup::ElementReader& elements,
+inline bool emit_element_commands(const backup::Record& record, backup::ElementReader& elements,
                                   const std::function<void(const Words&)>& add) {
   // Limit the number of elements, so that the write stays far below limits.max_steps_per_write even
   // if each element touches a different storage page. Lists need no limit, because their elements
@@ -64,19 +64,19 @@ inline bool commands_for_elements(const backup::Record& record, backup::ElementR
   constexpr std::size_t kMaxElementsPerBatch = 500;
   constexpr std::array kAddCommandByType = {
       "", "",    "HSET", "RPUSH", "SADD", "ZADD", "SESHAT.XRESTORE",
-      "", "HSET"};  // indexed by backup::Type
+      "", "HSET"};  // indexed by backup::RecordType
   Words words = {kAddCommandByType.at(static_cast<std::size_t>(record.type)), record.key};
   std::deque<std::string> scores;
   std::size_t count = 0;
   for (backup::Element element; count < kMaxElementsPerBatch && elements.next(element);) {
-    if (record.type != backup::Type::kList) ++count;
+    if (record.type != backup::RecordType::kList) ++count;
     if (element.expires_at_ms != 0) {
       const std::string at_ms =
-          std::to_string(std::min(element.expires_at_ms, collections::kMaxFieldTimeMs));
+          std::to_string(std::min(element.expires_at_ms, collections::kMaxFieldExpiryMs));
       add({"HSETEX", record.key, "PXAT", at_ms, "FIELDS", "1", element.name, element.value});
       continue;
     }
-    if (record.type == backup::Type::kSortedSet)
+    if (record.type == backup::RecordType::kSortedSet)
       words.push_back(scores.emplace_back(resp::number_text(element.score)));
     words.push_back(element.name);
     if (is_hash(record.type)) words.push_back(element.value);
@@ -88,30 +88,30 @@ inline bool commands_for_elements(const backup::Record& record, backup::ElementR
 // Calls `add` with each Redis command that is needed to restore `record`. Every transaction that
 // writes part of a collection also sets the key's expiry time, if any. So an expired key never
 // becomes visible.
-inline void commands_for_record(const backup::Record& record,
-                                const std::function<void(const Words&)>& add) {
-  if (record.type == backup::Type::kUser) {
+inline void emit_record_commands(const backup::Record& record,
+                                 const std::function<void(const Words&)>& add) {
+  if (record.type == backup::RecordType::kUser) {
     Words words = split(record.value, "\n");
     words.insert(words.begin(), {"ACL", "SETUSER", record.key, "reset"});
     return add(words);
   }
-  if (record.type == backup::Type::kLibrary)
+  if (record.type == backup::RecordType::kLibrary)
     return add({"FUNCTION", "LOAD", "REPLACE", record.value});
   const std::string at_ms =
       std::to_string(std::max<std::uint64_t>(record.expires_at_ms.value_or(0), 1));
-  if (record.type == backup::Type::kString) {
+  if (record.type == backup::RecordType::kString) {
     return record.expires_at_ms ? add({"SET", record.key, record.value, "PXAT", at_ms})
                                 : add({"SET", record.key, record.value});
   }
   backup::ElementReader elements(record);
   for (bool is_first = true, has_more = true; has_more; is_first = false) {
     add({"MULTI"});
-    if (is_first && !record.continues()) {
+    if (is_first && !record.is_continuation()) {
       add({"DEL", record.key});
-    } else if (is_first && record.type == backup::Type::kList) {
-      add({"LTRIM", record.key, "0", std::to_string(elements.before() - 1)});
+    } else if (is_first && record.type == backup::RecordType::kList) {
+      add({"LTRIM", record.key, "0", std::to_string(elements.first_element_index() - 1)});
     }
-    has_more = commands_for_elements(record, elements, add);
+    has_more = emit_element_commands(record, elements, add);
     if (record.expires_at_ms) add({"PEXPIREAT", record.key, at_ms});
     add({"EXEC"});
   }
@@ -120,37 +120,37 @@ inline void commands_for_record(const backup::Record& record,
 // A batch of RESP requests that write backup records into their databases. The batch expects
 // database 0 to be selected, and selects it again at the end, so it can be resent on any
 // connection.
-class WriteRequests {
+class RestoreBatch {
  public:
   // Appends the Redis commands that recreate `record`.
   void add(const backup::Record& record) {
-    if (is_key(record.type)) select(record.database);
-    commands_for_record(record, [this](const Words& words) { append(words); });
+    if (is_redis_key(record.type)) select_database(record.database);
+    emit_record_commands(record, [this](const Words& words) { append_request(words); });
   }
 
   [[nodiscard]] std::size_t size_bytes() const { return requests_.size(); }
-  [[nodiscard]] std::size_t count() const { return request_count_; }
-  // Ends the batch by selecting database 0 again. Call it after the last add(), before text().
-  void end() { select(0); }
-  [[nodiscard]] const std::string& text() const { return requests_; }
+  [[nodiscard]] std::size_t request_count() const { return request_count_; }
+  // Ends the batch by selecting database 0 again. Call it after the last add(), before encoded_requests().
+  void finish() { select_database(0); }
+  [[nodiscard]] const std::string& encoded_requests() const { return requests_; }
   void clear() { *this = {}; }
   // Ends the batch and returns its encoded requests. The next add() begins a new batch.
-  [[nodiscard]] std::string take() {
-    end();
+  [[nodiscard]] std::string take_encoded_requests() {
+    finish();
     request_count_ = 0;
     return std::exchange(requests_, {});
   }
 
  private:
   // Switches to `database` for the following writes, unless it is already selected.
-  void select(std::uint32_t database) {
+  void select_database(std::uint32_t database) {
     if (database == selected_database_) return;
     selected_database_ = database;
     ++request_count_;
     resp::append_command(requests_, {"SELECT", std::to_string(database)});
   }
 
-  void append(const std::vector<std::string_view>& words) {
+  void append_request(const std::vector<std::string_view>& words) {
     ++request_count_;
     resp::append_command(requests_, words);
   }
@@ -169,7 +169,7 @@ struct DatabaseSize {
 
 // Returns the databases and their key counts from a reply of INFO keyspace, which has lines such as
 // "db1:keys=2,expires=0,avg_ttl=0".
-inline std::vector<DatabaseSize> databases_in_info(const std::string& info) {
+inline std::vector<DatabaseSize> parse_keyspace_info(const std::string& info) {
   std::vector<DatabaseSize> databases;
   for (std::size_t at = info.find("\ndb"); at != std::string::npos; at = info.find("\ndb", at)) {
     at += 3;
@@ -188,19 +188,19 @@ inline std::vector<DatabaseSize> databases_in_info(const std::string& info) {
 }  // namespace detail
 
 // A client that writes backup records to the leader of a running cluster, with retries.
-class RunningCluster final : public backup::Sink {
+class ClusterWriter final : public backup::RecordSink {
  public:
   // Creates a client for the cluster of the node at `options.address`. The login and TLS options
   // apply to all nodes.
-  RunningCluster(Options options, std::ostream& err) : options_(std::move(options)), err_(err) {}
+  ClusterWriter(Options options, std::ostream& err) : options_(std::move(options)), err_(err) {}
 
   // Checks that the cluster is empty (unless options.force is set), and that it accepts the
   // databases and sizes in `contents`. Call it before add().
-  [[nodiscard]] Result<void> prepare(const backup::RecordStats& contents) {
+  [[nodiscard]] Result<void> check_can_restore(const backup::RecordStats& contents) {
     return retry_at_leader([&] {
-      detail::Answer answer =
+      detail::CommandOutcome answer =
           check_database_exists(options_.target_database.value_or(contents.highest_database));
-      if (answer.code == kDone && !options_.force)
+      if (answer.exit_code == kDone && !options_.force)
         answer = check_empty(
             "With --force, keys with the same names are overwritten, and all others are kept");
       const std::pair<const char*, std::size_t> limits[] = {
@@ -209,19 +209,19 @@ class RunningCluster final : public backup::Sink {
           {"limits.max_request_size_bytes",
            std::max(contents.longest_library_bytes, contents.longest_stream_record_bytes)}};
       for (const auto& [setting, needed_bytes] : limits) {
-        if (answer.code == kDone) answer = check_limit(setting, needed_bytes);
+        if (answer.exit_code == kDone) answer = check_limit(setting, needed_bytes);
       }
       return answer;
     });
   }
 
   [[nodiscard]] Result<void> add(const backup::Record& record) override {
-    if (record.type == backup::Type::kUser) return {};  // ACL users are not restored here
+    if (record.type == backup::RecordType::kUser) return {};  // ACL users are not restored here
     backup::Record target_record = record;
     if (options_.target_database) target_record.database = *options_.target_database;
     requests_.add(target_record);
     const bool is_full =
-        requests_.size_bytes() >= kBatchSizeBytes || requests_.count() >= kMaxBatchRequests;
+        requests_.size_bytes() >= kBatchSizeBytes || requests_.request_count() >= kMaxBatchRequests;
     return is_full ? send_batch() : Result<void>();
   }
 
@@ -236,13 +236,13 @@ class RunningCluster final : public backup::Sink {
     Result<std::vector<resp::Value>> replies = Error{};
     const Result<void> done = retry_at_leader([&] {
       replies = client_->send_pipeline(requests, count,
-                                       detail::deadline_in_ms(options_.answer_timeout_ms));
+                                       detail::deadline_after_ms(options_.reply_timeout_ms));
       if (!replies) return connection_lost_error(replies.error());
       for (const resp::Value& reply : *replies) {
-        if (reply.kind == resp::Kind::kError && classify_error(reply).code == kInProgress)
+        if (reply.kind == resp::Kind::kError && classify_error(reply).exit_code == kInProgress)
           return classify_error(reply);
       }
-      return detail::Answer{kDone};
+      return detail::CommandOutcome{kDone};
     });
     return done ? replies : done.error();
   }
@@ -253,7 +253,7 @@ class RunningCluster final : public backup::Sink {
     const auto replies = call_pipelined(request, 1);
     if (!replies) return replies.error();
     if (replies->front().kind == resp::Kind::kError)
-      return Error{classify_error(replies->front()).problem};
+      return Error{classify_error(replies->front()).error_message};
     return replies->front();
   }
   // Fails if the cluster (or the --into database) has keys. `advice` is appended to the error.
@@ -266,21 +266,24 @@ class RunningCluster final : public backup::Sink {
   static constexpr std::size_t kMaxBatchRequests = 4096;
 
   // Retries `attempt` at the current leader until it succeeds, fails permanently, or
-  // options.timeout_ms has passed.
-  [[nodiscard]] Result<void> retry_at_leader(const std::function<detail::Answer()>& attempt) {
-    const detail::Deadline deadline = detail::deadline_in_ms(options_.timeout_ms);
+  // options.retry_timeout_ms has passed.
+  [[nodiscard]] Result<void> retry_at_leader(
+      const std::function<detail::CommandOutcome()>& attempt) {
+    const detail::Deadline deadline = detail::deadline_after_ms(options_.retry_timeout_ms);
     auto wait = detail::kMinRetryDelay;
     for (bool has_reported_retry = false;; has_reported_retry = true) {
-      detail::Answer answer = client_ == nullptr ? find_leader() : detail::Answer{kDone};
-      if (answer.code == kDone) answer = attempt();
-      if (answer.code == kDone) return {};
-      if (answer.code == kRefused || answer.code == kBadUsage) return Error{answer.problem};
+      detail::CommandOutcome answer =
+          client_ == nullptr ? connect_to_leader() : detail::CommandOutcome{kDone};
+      if (answer.exit_code == kDone) answer = attempt();
+      if (answer.exit_code == kDone) return {};
+      if (answer.exit_code == kRefused || answer.exit_code == kBadUsage)
+        return Error{answer.error_message};
       if (detail::SteadyClock::now() > deadline) {
-        return Error{answer.problem + "; gave up after " +
-                     std::to_string(options_.timeout_ms / 1000) +
+        return Error{answer.error_message + "; gave up after " +
+                     std::to_string(options_.retry_timeout_ms / 1000) +
                      " s; wait longer with --timeout SECONDS"};
       }
-      if (!has_reported_retry) err_ << "seshat: " << answer.problem << "; trying again\n";
+      if (!has_reported_retry) err_ << "seshat: " << answer.error_message << "; trying again\n";
       client_.reset();
       std::this_thread::sleep_for(wait);
       wait = std::min(2 * wait, detail::kMaxRetryDelay);
@@ -292,17 +295,17 @@ class RunningCluster final : public backup::Sink {
   // Connects to the leader, which CLUSTER SLOTS lists first. If the cluster has several shards,
   // also sends SESHAT.FORWARD, so that this node forwards requests for shards that it does not
   // lead.
-  [[nodiscard]] detail::Answer find_leader() {
+  [[nodiscard]] detail::CommandOutcome connect_to_leader() {
     if (nodes_.empty()) nodes_ = {options_.address};
-    detail::Answer answer;
+    detail::CommandOutcome answer;
     for (const HostPort& node : std::vector<HostPort>(nodes_)) {
       answer = connect(node);
-      if (answer.code != kDone) continue;
-      const detail::Answer slots = ask({"CLUSTER", "SLOTS"});
-      if (slots.code == kNotReachable) continue;
-      if (slots.problem.ends_with("support disabled"))
+      if (answer.exit_code != kDone) continue;
+      const detail::CommandOutcome slots = call_once({"CLUSTER", "SLOTS"});
+      if (slots.exit_code == kNotReachable) continue;
+      if (slots.error_message.ends_with("support disabled"))
         return {kRefused, "--into names a server that is not Seshat"};
-      if (slots.code != kDone) {  // try the next node
+      if (slots.exit_code != kDone) {  // try the next node
         answer = slots;
         continue;
       }
@@ -311,49 +314,50 @@ class RunningCluster final : public backup::Sink {
       nodes_ = members;
       answer = connect(members.front());
       const bool has_many_shards = slots.reply.elements.size() > 1;
-      return answer.code == kDone && has_many_shards ? ask({"SESHAT.FORWARD"}) : answer;
+      return answer.exit_code == kDone && has_many_shards ? call_once({"SESHAT.FORWARD"}) : answer;
     }
-    if (answer.code == kDone) answer = {kInProgress, "the cluster has no leader"};
+    if (answer.exit_code == kDone) answer = {kInProgress, "the cluster has no leader"};
     client_.reset();
     return answer;
   }
 
-  [[nodiscard]] detail::Answer connect(const HostPort& address) {
+  [[nodiscard]] detail::CommandOutcome connect(const HostPort& address) {
     options_.address = address;
     return detail::connect(options_, client_);
   }
 
   // Sends a command and waits for its reply. An error reply or a lost connection is a failure.
-  [[nodiscard]] detail::Answer ask(const std::vector<std::string>& words) {
+  [[nodiscard]] detail::CommandOutcome call_once(const std::vector<std::string>& words) {
     Result<resp::Value> reply =
-        client_->ask(words, detail::deadline_in_ms(options_.answer_timeout_ms));
+        client_->call(words, detail::deadline_after_ms(options_.reply_timeout_ms));
     if (!reply) return connection_lost_error(reply.error());
     if (reply->kind == resp::Kind::kError) return classify_error(*reply);
     return {kDone, {}, *std::move(reply)};
   }
-  [[nodiscard]] static detail::Answer connection_lost_error(const Error& why) {
+  [[nodiscard]] static detail::CommandOutcome connection_lost_error(const Error& why) {
     return {kNotReachable, "the connection to the cluster was lost: " + why.text};
   }
 
   // ---- Checks
 
-  [[nodiscard]] detail::Answer check_empty(std::uint32_t database, const std::string& advice) {
-    detail::Answer size = check_database_exists(database);
-    if (size.code == kDone) size = ask({"SELECT", std::to_string(database)});
-    if (size.code == kDone) size = ask({"DBSIZE"});
-    if (size.code != kDone) return size;
-    if (size.reply.integer == 0) return ask({"SELECT", "0"});
+  [[nodiscard]] detail::CommandOutcome check_empty(std::uint32_t database,
+                                                   const std::string& advice) {
+    detail::CommandOutcome size = check_database_exists(database);
+    if (size.exit_code == kDone) size = call_once({"SELECT", std::to_string(database)});
+    if (size.exit_code == kDone) size = call_once({"DBSIZE"});
+    if (size.exit_code != kDone) return size;
+    if (size.reply.integer == 0) return call_once({"SELECT", "0"});
     return {kRefused, "database " + std::to_string(database) + " is not empty: it has " +
                           std::to_string(size.reply.integer) + " keys. " + advice};
   }
-  [[nodiscard]] detail::Answer check_empty(const std::string& advice) {
+  [[nodiscard]] detail::CommandOutcome check_empty(const std::string& advice) {
     if (options_.target_database) return check_empty(*options_.target_database, advice);
-    detail::Answer size = ask({"DBSIZE"});
-    if (size.code != kDone) return size;
-    detail::Answer keyspace = ask({"INFO", "keyspace"});
-    if (keyspace.code == kNotReachable) return keyspace;
+    detail::CommandOutcome size = call_once({"DBSIZE"});
+    if (size.exit_code != kDone) return size;
+    detail::CommandOutcome keyspace = call_once({"INFO", "keyspace"});
+    if (keyspace.exit_code == kNotReachable) return keyspace;
     auto key_count = static_cast<std::uint64_t>(size.reply.integer);
-    for (const detail::DatabaseSize& found : detail::databases_in_info(keyspace.reply.text)) {
+    for (const detail::DatabaseSize& found : detail::parse_keyspace_info(keyspace.reply.text)) {
       if (found.database != 0) key_count += found.key_count;
     }
     if (key_count == 0) return {kDone};
@@ -363,26 +367,27 @@ class RunningCluster final : public backup::Sink {
 
   // Checks that the database number `highest` exists in the cluster. Otherwise a SELECT would fail
   // inside a batch, and the keys after it would be written to the wrong database.
-  [[nodiscard]] detail::Answer check_database_exists(std::uint32_t highest) {
+  [[nodiscard]] detail::CommandOutcome check_database_exists(std::uint32_t highest) {
     if (highest == 0) return {kDone};
     for (const std::uint32_t database : {highest, 0U}) {
-      detail::Answer selected = ask({"SELECT", std::to_string(database)});
-      if (selected.code == kDone) continue;
-      if (selected.code != kRefused) return selected;
-      return {kRefused, "the data has keys in database " + std::to_string(highest) +
-                            ", which the cluster does not have: set client.databases = " +
-                            std::to_string(highest + 1) + " or more on every node" +
-                            (highest < kDatabases ? "" : ", and use a cluster with many shards")};
+      detail::CommandOutcome selected = call_once({"SELECT", std::to_string(database)});
+      if (selected.exit_code == kDone) continue;
+      if (selected.exit_code != kRefused) return selected;
+      return {kRefused,
+              "the data has keys in database " + std::to_string(highest) +
+                  ", which the cluster does not have: set client.databases = " +
+                  std::to_string(highest + 1) + " or more on every node" +
+                  (highest < kStandardDatabaseCount ? "" : ", and use a cluster with many shards")};
     }
     return {kDone};
   }
 
   // Checks that the cluster's `setting` is at least `needed_bytes`. The check passes if the server
   // does not report the setting, for example because it is not Seshat.
-  [[nodiscard]] detail::Answer check_limit(const char* setting, std::size_t needed_bytes) {
-    detail::Answer answer = ask({"CONFIG", "GET", setting});
-    if (answer.code == kNotReachable) return answer;
-    const std::string value = detail::cell(answer.reply, setting);
+  [[nodiscard]] detail::CommandOutcome check_limit(const char* setting, std::size_t needed_bytes) {
+    detail::CommandOutcome answer = call_once({"CONFIG", "GET", setting});
+    if (answer.exit_code == kNotReachable) return answer;
+    const std::string value = detail::field_as_text(answer.reply, setting);
     const auto limit = resp::parse_integer(value);
     if (!limit || static_cast<std::uint64_t>(*limit) >= needed_bytes) return {kDone};
     return {kRefused, "the data needs " + std::string(setting) + " = " +
@@ -393,17 +398,18 @@ class RunningCluster final : public backup::Sink {
   // ---- Writing
 
   [[nodiscard]] Result<void> send_batch() {
-    if (requests_.count() == 0) return {};
-    requests_.end();
+    if (requests_.request_count() == 0) return {};
+    requests_.finish();
     Result<void> done = retry_at_leader([this] { return send_batch_once(); });
     requests_.clear();
     return done;
   }
 
-  [[nodiscard]] detail::Answer send_batch_once() {
+  [[nodiscard]] detail::CommandOutcome send_batch_once() {
     may_have_written_keys_ = true;
-    const Result<std::vector<resp::Value>> replies = client_->send_pipeline(
-        requests_.text(), requests_.count(), detail::deadline_in_ms(options_.answer_timeout_ms));
+    const Result<std::vector<resp::Value>> replies =
+        client_->send_pipeline(requests_.encoded_requests(), requests_.request_count(),
+                               detail::deadline_after_ms(options_.reply_timeout_ms));
     if (!replies) return connection_lost_error(replies.error());
     for (const resp::Value& reply : *replies) {
       if (const resp::Value* error = detail::find_error(reply)) return classify_error(*error);
@@ -413,7 +419,7 @@ class RunningCluster final : public backup::Sink {
 
   // Converts an error reply to an exit code and a message. The code is kInProgress if a retry may
   // succeed, and kRefused otherwise.
-  [[nodiscard]] detail::Answer classify_error(const resp::Value& error) const {
+  [[nodiscard]] detail::CommandOutcome classify_error(const resp::Value& error) const {
     const std::string address = join_address(options_.address.host, options_.address.port);
     constexpr std::array<std::string_view, 5> kRetryablePrefixes = {
         "NOQUORUM ", "ERR timeout", "ERR busy", "ERR outcome unknown", "ERR partly done"};
@@ -422,16 +428,16 @@ class RunningCluster final : public backup::Sink {
         std::ranges::any_of(kRetryablePrefixes, [&](std::string_view beginning) {
           return error.text.starts_with(beginning);
         });
-    return {
-        is_retryable ? kInProgress : kRefused,
-        "the node at " + address + " answered: " + detail::user_error_text(error.text, address)};
+    return {is_retryable ? kInProgress : kRefused,
+            "the node at " + address +
+                " answered: " + detail::error_text_for_user(error.text, address)};
   }
 
   Options options_;  // `options_.address` is the leader's address, once the leader is found
   std::ostream& err_;
   std::vector<HostPort> nodes_;     // addresses of the known nodes
   std::unique_ptr<Client> client_;  // null: not connected to the leader
-  WriteRequests requests_;
+  RestoreBatch requests_;
   bool may_have_written_keys_ = false;
 };
 

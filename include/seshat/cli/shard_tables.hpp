@@ -24,9 +24,9 @@ namespace detail {
 
 // Formats the list of integers in the field `name` of `row`, as in "1,2,3". A list longer than
 // `max_numbers` is abbreviated, as in "1,13,25,...,1021".
-inline std::string list_cell(const resp::Value& row, std::string_view name,
-                             std::size_t max_numbers) {
-  const resp::Value* list = field(row, name);
+inline std::string format_integer_list(const resp::Value& row, std::string_view name,
+                                       std::size_t max_numbers) {
+  const resp::Value* list = find_field(row, name);
   std::string text;
   for (std::size_t i = 0; list != nullptr && i < list->elements.size(); ++i) {
     if (i + 1 >= max_numbers && i + 1 < list->elements.size()) {
@@ -39,9 +39,9 @@ inline std::string list_cell(const resp::Value& row, std::string_view name,
 }
 
 // Formats a shard's first four slot ranges, as in "0-99,200-299". Only --json shows all ranges.
-inline std::string slots_cell(const resp::Value& shard) {
+inline std::string format_slot_ranges(const resp::Value& shard) {
   constexpr std::size_t kMaxSlotNumbers = 8;
-  const resp::Value* slots = field(shard, "slots");
+  const resp::Value* slots = find_field(shard, "slots");
   std::string text;
   for (std::size_t i = 0; slots != nullptr && i < slots->elements.size(); ++i) {
     if (i == kMaxSlotNumbers) return text + ",...";
@@ -50,13 +50,13 @@ inline std::string slots_cell(const resp::Value& shard) {
   return text;
 }
 
-inline bool is_shard_row(const resp::Value& row) { return cell(row, "kind") == "shard"; }
+inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "kind") == "shard"; }
 
 }  // namespace detail
 
 // Formats the reply of SESHAT.SHARDS as a table.
 [[nodiscard]] inline std::string shards_table(const resp::Value& shards) {
-  using detail::cell;
+  using detail::field_as_text;
   Table table({{"SHARD", Align::kRight},
                {"SLOTS"},
                {"DATABASES"},
@@ -67,16 +67,19 @@ inline bool is_shard_row(const resp::Value& row) { return cell(row, "kind") == "
                {"SIZE", Align::kRight},
                {"WRITES/S", Align::kRight}});
   for (const resp::Value& shard : shards.elements) {
-    const auto number = [&](const char* name) { return detail::number(shard, name).value_or(0); };
-    std::string replicas = detail::list_cell(shard, "replicas", 9);
-    const std::string wanted = detail::list_cell(shard, "wanted-replicas", 9);
+    const auto number = [&](const char* name) {
+      return detail::field_as_number(shard, name).value_or(0);
+    };
+    std::string replicas = detail::format_integer_list(shard, "replicas", 9);
+    const std::string wanted = detail::format_integer_list(shard, "wanted-replicas", 9);
     if (wanted != replicas) replicas += "->" + wanted;
-    const bool is_known = detail::number(shard, "keys").has_value();
-    table.add(
-        {cell(shard, "shard"), detail::slots_cell(shard), detail::list_cell(shard, "databases", 4),
-         cell(shard, "leader"), cell(shard, "preferred-leader"), replicas,
-         is_known ? count_text(number("keys")) : "-", is_known ? size_text(number("bytes")) : "-",
-         is_known ? count_text(number("writes-per-sec")) : "-"});
+    const bool is_known = detail::field_as_number(shard, "keys").has_value();
+    table.add_row({field_as_text(shard, "shard"), detail::format_slot_ranges(shard),
+                   detail::format_integer_list(shard, "databases", 4),
+                   field_as_text(shard, "leader"), field_as_text(shard, "preferred-leader"),
+                   replicas, is_known ? format_with_commas(number("keys")) : "-",
+                   is_known ? size_text(number("bytes")) : "-",
+                   is_known ? format_with_commas(number("writes-per-sec")) : "-"});
   }
   return table.text();
 }
@@ -92,23 +95,23 @@ inline bool is_shard_row(const resp::Value& row) { return cell(row, "kind") == "
     std::string address;
     std::string state;
     std::uint64_t shard_count = 0;
-    std::uint64_t leads = 0;  // number of shards that the node leads
-    std::uint64_t lag = 0;    // committed log entries that the node has not applied yet
+    std::uint64_t led_shard_count = 0;  // number of shards that the node leads
+    std::uint64_t lag = 0;              // committed log entries that the node has not applied yet
     std::uint64_t log_bytes = 0;
   };
   std::map<std::uint64_t, NodeTotals> nodes;
   std::map<std::uint64_t, bool> has_leader_by_shard;  // shard id -> whether it has a leader
   for (const resp::Value& row : rows.elements) {
-    NodeTotals& node = nodes[detail::number(row, "node").value_or(0)];
-    node.address = detail::cell(row, "address");
-    if (node.state != "restoring") node.state = detail::cell(row, "state");
+    NodeTotals& node = nodes[detail::field_as_number(row, "node").value_or(0)];
+    node.address = detail::field_as_text(row, "address");
+    if (node.state != "restoring") node.state = detail::field_as_text(row, "state");
     if (!detail::is_shard_row(row)) continue;
     ++node.shard_count;
-    const bool leads = detail::cell(row, "role") == "leader";
-    node.leads += leads ? 1 : 0;
-    has_leader_by_shard[*detail::number(row, "group")] |= leads;
-    node.lag += detail::number(row, "lag").value_or(0);
-    node.log_bytes += detail::number(row, "log-bytes").value_or(0);
+    const bool leads = detail::field_as_text(row, "role") == "leader";
+    node.led_shard_count += leads ? 1 : 0;
+    has_leader_by_shard[*detail::field_as_number(row, "group")] |= leads;
+    node.lag += detail::field_as_number(row, "lag").value_or(0);
+    node.log_bytes += detail::field_as_number(row, "log-bytes").value_or(0);
   }
   Table table({{"NODE", Align::kRight},
                {"ADDRESS"},
@@ -118,9 +121,9 @@ inline bool is_shard_row(const resp::Value& row) { return cell(row, "kind") == "
                {"LOG-SIZE", Align::kRight},
                {"STATE"}});
   for (const auto& [id, node] : nodes) {
-    table.add({std::to_string(id), node.address, std::to_string(node.shard_count),
-               std::to_string(node.leads), std::to_string(node.lag), size_text(node.log_bytes),
-               node.state});
+    table.add_row({std::to_string(id), node.address, std::to_string(node.shard_count),
+                   std::to_string(node.led_shard_count), std::to_string(node.lag),
+                   size_text(node.log_bytes), node.state});
   }
   std::string leaderless;
   for (const auto& [shard, has_leader] : has_leader_by_shard) {

@@ -23,8 +23,8 @@
 namespace seshat::cli {
 
 // Formats the reply of SESHAT.SQL STATUS as a table, followed by the nodes' problems.
-[[nodiscard]] inline std::string sql_table(const resp::Value& nodes) {
-  using detail::cell;
+[[nodiscard]] inline std::string sql_status_table(const resp::Value& nodes) {
+  using detail::field_as_text;
   Table table({{"NODE", Align::kRight},
                {"STATE"},
                {"POSTGRESQL"},
@@ -33,18 +33,19 @@ namespace seshat::cli {
                {"LAG", Align::kRight}});
   std::string problems;
   for (const resp::Value& node : nodes.elements) {
-    const auto lag_bytes = detail::number(node, "lag-bytes");
-    table.add({cell(node, "node"), cell(node, "state"), cell(node, "version"),
-               cell(node, "timeline"), cell(node, "wal"), lag_bytes ? size_text(*lag_bytes) : ""});
-    const std::string problem = cell(node, "problem");
-    if (!problem.empty()) problems += "node " + cell(node, "node") + ": " + problem + "\n";
+    const auto lag_bytes = detail::field_as_number(node, "lag-bytes");
+    table.add_row({field_as_text(node, "node"), field_as_text(node, "state"),
+                   field_as_text(node, "version"), field_as_text(node, "timeline"),
+                   field_as_text(node, "wal"), lag_bytes ? size_text(*lag_bytes) : ""});
+    const std::string problem = field_as_text(node, "problem");
+    if (!problem.empty()) problems += "node " + field_as_text(node, "node") + ": " + problem + "\n";
   }
   return table.text() + problems;
 }
 
 // Formats the reply of SESHAT.SQL USERS as a table.
 [[nodiscard]] inline std::string sql_users_table(const resp::Value& users) {
-  using detail::cell;
+  using detail::field_as_text;
   Table table({{"NAME"},
                {"KIND"},
                {"KEYS"},
@@ -53,8 +54,10 @@ namespace seshat::cli {
                {"GROUPS"},
                {"DATABASES"}});
   for (const resp::Value& user : users.elements) {
-    table.add({cell(user, "name"), cell(user, "kind"), cell(user, "keys"), cell(user, "locked"),
-               cell(user, "connections"), cell(user, "groups"), cell(user, "databases")});
+    table.add_row({field_as_text(user, "name"), field_as_text(user, "kind"),
+                   field_as_text(user, "keys"), field_as_text(user, "locked"),
+                   field_as_text(user, "connections"), field_as_text(user, "groups"),
+                   field_as_text(user, "databases")});
   }
   return table.text();
 }
@@ -93,11 +96,11 @@ namespace seshat::cli {
       err << "seshat: " << options.command[1] << " gets the password that is in PGPASSWORD\n";
   }
   std::unique_ptr<Client> client;
-  const detail::Answer answer = detail::ask(options, words, client, err);
-  if (answer.code != kDone) return detail::fail(options, answer, out, err);
+  const detail::CommandOutcome answer = detail::call_with_retries(options, words, client, err);
+  if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
   const std::string& text = answer.reply.text;
   if (options.argument == "status") {
-    out << (options.json ? json_line({{"sql", &answer.reply}}) : sql_table(answer.reply));
+    out << (options.json ? json_line({{"sql", &answer.reply}}) : sql_status_table(answer.reply));
   } else if (options.argument == "users") {
     out << (options.json ? json_line({{"users", &answer.reply}}) : sql_users_table(answer.reply));
   } else if (new_password.empty()) {

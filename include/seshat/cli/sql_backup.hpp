@@ -36,20 +36,20 @@ class SqlBackup {
   // Copies PostgreSQL's base backup and the WAL so far. Then pauses the Redis commands that SQL
   // transactions queue with `at_commit`, so that the caller can begin a consistent backup of the
   // keys.
-  [[nodiscard]] Result<void> copy_and_pause(std::ostream& err) {
-    const detail::Answer begun =
-        detail::ask(options_, {"SESHAT.SQL", "BACKUP", "BEGIN"}, client_, err);
-    if (begun.code != kDone)
-      return Error{"the SQL database can't be copied: " + begun.problem +
+  [[nodiscard]] Result<void> copy_and_pause_outbox(std::ostream& err) {
+    const detail::CommandOutcome begun =
+        detail::call_with_retries(options_, {"SESHAT.SQL", "BACKUP", "BEGIN"}, client_, err);
+    if (begun.exit_code != kDone)
+      return Error{"the SQL database can't be copied: " + begun.error_message +
                    "; --without-sql leaves it out"};
     backup_id_ = begun.reply.text;
     if (Result<void> copied = copy_available_bytes(); !copied) return copied;
     const Result<std::string> paused = send_backup_command("PAUSE");
     return paused ? Result<void>() : paused.error();
   }
-  // Resumes the Redis commands that SQL transactions queue (at_commit), which copy_and_pause() has
+  // Resumes the Redis commands that SQL transactions queue (at_commit), which copy_and_pause_outbox() has
   // paused. Then copies the WAL up to that pause.
-  [[nodiscard]] Result<void> resume_and_finish() {
+  [[nodiscard]] Result<void> resume_outbox_and_finish() {
     if (const Result<std::string> resumed = send_backup_command("RESUME"); !resumed)
       return resumed.error();
     return copy_available_bytes();
@@ -61,11 +61,11 @@ class SqlBackup {
   [[nodiscard]] Result<std::string> send_backup_command(const char* step) {
     // The timeout is long because PostgreSQL makes a checkpoint before it sends the first bytes.
     constexpr std::uint64_t kTimeoutMs = 600'000;
-    Result<resp::Value> reply = client_->ask({"SESHAT.SQL", "BACKUP", step, backup_id_},
-                                             detail::deadline_in_ms(kTimeoutMs));
+    Result<resp::Value> reply = client_->call({"SESHAT.SQL", "BACKUP", step, backup_id_},
+                                              detail::deadline_after_ms(kTimeoutMs));
     if (reply && reply->kind != resp::Kind::kError) return std::move(reply->text);
     return Error{"the backup of the SQL database was not finished: " +
-                 (reply ? detail::user_error_text(reply->text, {}) : reply.error().text)};
+                 (reply ? detail::error_text_for_user(reply->text, {}) : reply.error().text)};
   }
   // Copies SQL backup data from the node to `writer_`, until the node has no more for now.
   [[nodiscard]] Result<void> copy_available_bytes() {

@@ -61,8 +61,8 @@ struct Subcommand {
 // A command-line flag of one or more subcommands. --help keeps the line breaks in `comment`.
 struct SubcommandFlag {
   std::string_view name;
-  std::string_view argument;  // placeholder for the value, such as "FILE"; empty: takes no value
-  std::string_view comment;   // the flag's help text
+  std::string_view argument;   // placeholder for the value, such as "FILE"; empty: takes no value
+  std::string_view help_text;  // the flag's help text
   // Points to the member of Subcommand that must be true for a subcommand to accept this flag. If
   // null, every subcommand that sends a RESP command accepts the flag.
   bool Subcommand::* enabling_field = nullptr;
@@ -409,7 +409,7 @@ inline constexpr auto kExitCodeDescriptions = std::to_array<std::string_view>({
 });
 
 // Returns whether `subcommand` accepts `flag`.
-[[nodiscard]] inline bool has_flag(const Subcommand& subcommand, const SubcommandFlag& flag) {
+[[nodiscard]] inline bool accepts_flag(const Subcommand& subcommand, const SubcommandFlag& flag) {
   if (subcommand.is_restore && flag.name == "--addr") return false;  // --into replaces --addr
   if (subcommand.is_live_view && flag.name == "--json") return false;
   if (flag.enabling_field == nullptr) return !subcommand.command.empty();
@@ -419,7 +419,7 @@ inline constexpr auto kExitCodeDescriptions = std::to_array<std::string_view>({
 // Returns whether the subcommand accepts any flag of kSubcommandFlags.
 [[nodiscard]] inline bool has_own_flags(const Subcommand& subcommand) {
   return std::ranges::any_of(
-      kSubcommandFlags, [&](const SubcommandFlag& flag) { return has_flag(subcommand, flag); });
+      kSubcommandFlags, [&](const SubcommandFlag& flag) { return accepts_flag(subcommand, flag); });
 }
 
 // The usage line for subcommands in `seshat --help`.
@@ -438,7 +438,8 @@ namespace detail {
 
 // Appends one option and its description to a help text. Continuation lines of `comment` are
 // aligned with its first line.
-inline void append_option(std::string& out, std::string_view option, std::string_view comment) {
+inline void append_option_help(std::string& out, std::string_view option,
+                               std::string_view comment) {
   constexpr std::size_t kOptionColumnWidth = 22;
   out.append("  ").append(option).append(
       kOptionColumnWidth - std::min(option.size(), kOptionColumnWidth - 1), ' ');
@@ -467,18 +468,18 @@ inline void append_option(std::string& out, std::string_view option, std::string
   return usage + (subcommand.command.empty() ? " [--FLAG VALUE]..." : " [--addr HOST:PORT]");
 }
 
-[[nodiscard]] inline std::string subcommands_text() {
+[[nodiscard]] inline std::string subcommand_list_help() {
   std::string out = "\nSubcommands (for details: seshat SUBCOMMAND --help):\n";
   for (const Subcommand& subcommand : kSubcommands) {
     const std::string name = std::string(subcommand.name) + " " + std::string(subcommand.argument);
-    detail::append_option(out, name, subcommand.summary);
+    detail::append_option_help(out, name, subcommand.summary);
   }
   return out;
 }
 
 // Returns the output of `seshat SUBCOMMAND --help`.
 [[nodiscard]] inline std::string help_of(const Subcommand& subcommand) {
-  using detail::append_option;
+  using detail::append_option_help;
   std::string out = "usage: " + usage_of(subcommand) + "\n\n";
   std::string summary(subcommand.summary);
   summary[0] = static_cast<char>(summary[0] - 'a' + 'A');
@@ -486,10 +487,10 @@ inline void append_option(std::string& out, std::string_view option, std::string
   if (!has_own_flags(subcommand)) return out;
   out += "\n";
   for (const SubcommandFlag& flag : kSubcommandFlags) {
-    if (!has_flag(subcommand, flag)) continue;
+    if (!accepts_flag(subcommand, flag)) continue;
     std::string name(flag.name);
     if (!flag.argument.empty()) name.append(" ").append(flag.argument);
-    append_option(out, name, flag.comment);
+    append_option_help(out, name, flag.help_text);
   }
   if (subcommand.command.empty()) return out;
   out += "\nExit codes:\n";

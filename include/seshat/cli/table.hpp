@@ -55,7 +55,7 @@ class Table {
 
   // Adds a row with one cell per column. An empty cell becomes "-"; spaces and control characters
   // become '?'.
-  void add(std::vector<std::string> cells) {
+  void add_row(std::vector<std::string> cells) {
     cells.resize(columns_.size());
     for (std::string& cell : cells) {
       if (cell.empty()) cell = "-";
@@ -204,39 +204,40 @@ inline void append_json(std::string& out, const resp::Value& value) {
 // ---- Progress -----------------------------------------------------------------------------------
 
 // Formats a number with thousands separators, for example "12,345".
-[[nodiscard]] inline std::string count_text(std::uint64_t count) {
+[[nodiscard]] inline std::string format_with_commas(std::uint64_t count) {
   std::string text = std::to_string(count);
   for (std::size_t at = text.size(); at > 3;) text.insert(at -= 3, ",");
   return text;
 }
 
 // A progress line on standard error. It is printed only on a terminal, so that logs stay readable.
-class Progress {
+class ProgressLine {
  public:
-  explicit Progress(std::ostream& err, bool is_terminal = ::isatty(STDERR_FILENO) == 1)
+  explicit ProgressLine(std::ostream& err, bool is_terminal = ::isatty(STDERR_FILENO) == 1)
       : err_(err), is_terminal_(is_terminal) {}
-  Progress(const Progress&) = delete;
-  Progress& operator=(const Progress&) = delete;
-  ~Progress() {
+  ProgressLine(const ProgressLine&) = delete;
+  ProgressLine& operator=(const ProgressLine&) = delete;
+  ~ProgressLine() {
     if (is_shown_) err_ << "\r\x1b[K" << std::flush;
   }
 
-  // Returns whether it is time to call show(): every kRedrawInterval on a terminal, otherwise never.
-  [[nodiscard]] bool is_due() const {
-    return is_terminal_ && Clock::now() - shown_at_ >= kRedrawInterval;
+  // Returns whether it is time to call redraw(): every kRedrawInterval on a terminal, otherwise never.
+  [[nodiscard]] bool is_redraw_due() const {
+    return is_terminal_ && Clock::now() - last_drawn_at_ >= kRedrawInterval;
   }
 
   // Redraws the line, with `done` as a percentage of `total`. Pass 0 for `total` or `size_bytes` if
   // the value is unknown.
-  void show(std::uint64_t done, std::uint64_t total, std::uint64_t keys, std::uint64_t size_bytes) {
-    shown_at_ = Clock::now();
+  void redraw(std::uint64_t done, std::uint64_t total, std::uint64_t keys,
+              std::uint64_t size_bytes) {
+    last_drawn_at_ = Clock::now();
     is_shown_ = true;
     err_ << '\r';
     if (total != 0) err_ << std::min<std::uint64_t>(done * 100 / total, 99) << "%  ";
-    err_ << count_text(keys) << " keys";
+    err_ << format_with_commas(keys) << " keys";
     if (size_bytes != 0) {
       const auto took =
-          std::chrono::duration_cast<std::chrono::milliseconds>(shown_at_ - started_at_);
+          std::chrono::duration_cast<std::chrono::milliseconds>(last_drawn_at_ - started_at_);
       const auto took_ms = std::max<std::uint64_t>(1, static_cast<std::uint64_t>(took.count()));
       err_ << "  " << size_text(size_bytes) << "  " << size_text(size_bytes * 1000 / took_ms)
            << "/s";
@@ -251,7 +252,7 @@ class Progress {
   std::ostream& err_;
   const bool is_terminal_;
   const Clock::time_point started_at_ = Clock::now();
-  Clock::time_point shown_at_ = Clock::now();
+  Clock::time_point last_drawn_at_ = Clock::now();
   bool is_shown_ = false;
 };
 

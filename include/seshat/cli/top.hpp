@@ -72,7 +72,7 @@ struct CallStats {
   }
   // Returns the calls made since the sample `before`. Returns all calls if the counters were reset
   // in between, by CONFIG RESETSTAT or a restart.
-  [[nodiscard]] CallStats since(CallStats before) const {
+  [[nodiscard]] CallStats delta_since(CallStats before) const {
     if (count < before.count) return *this;
     CallStats added{count - before.count};
     for (const auto& [limit_us, calls] : histogram_us) {
@@ -104,8 +104,8 @@ inline CallsByCommand parse_latency_histograms(const resp::Value& reply) {
   CallsByCommand commands;
   for (std::size_t i = 0; i + 1 < reply.elements.size(); i += 2) {
     CallStats& calls = commands[reply.elements[i].text];
-    calls.count = detail::number(reply.elements[i + 1], "calls").value_or(0);
-    const resp::Value* limits = detail::field(reply.elements[i + 1], "histogram_usec");
+    calls.count = detail::field_as_number(reply.elements[i + 1], "calls").value_or(0);
+    const resp::Value* limits = detail::find_field(reply.elements[i + 1], "histogram_usec");
     std::uint64_t lower = 0;
     for (std::size_t j = 0; limits != nullptr && j + 1 < limits->elements.size(); j += 2) {
       const auto below = static_cast<std::uint64_t>(limits->elements[j + 1].integer);
@@ -117,7 +117,7 @@ inline CallsByCommand parse_latency_histograms(const resp::Value& reply) {
 }
 
 // Returns the number after "name:" in a reply of INFO, or 0 if there is none.
-inline std::uint64_t info_number(std::string_view info, const std::string& name) {
+inline std::uint64_t parse_info_number(std::string_view info, const std::string& name) {
   const std::size_t at = info.find("\n" + name + ":");
   if (at == std::string_view::npos) return 0;
   info.remove_prefix(at + name.size() + 2);
@@ -130,22 +130,24 @@ inline std::uint64_t info_number(std::string_view info, const std::string& name)
 // they can be subtracted from the node's statistics.
 class WatchedNode {
  public:
-  explicit WatchedNode(Options options) : options_(std::move(options)) { options_.timeout_ms = 0; }
+  explicit WatchedNode(Options options) : options_(std::move(options)) {
+    options_.retry_timeout_ms = 0;
+  }
 
   // Sends `requests` as a pipeline and returns the replies. If the node does not answer, the result
-  // is empty and problem() says why. `name` is the command's name in the node's statistics.
+  // is empty and last_error() says why. `name` is the command's name in the node's statistics.
   [[nodiscard]] std::vector<resp::Value> send_pipeline(
       const std::string& name, const std::vector<std::vector<std::string>>& requests) {
     if (client_ == nullptr) {
-      const detail::Answer reached = detail::connect(options_, client_);
-      if (reached.code != kDone) return disconnect_with_error(reached.problem);
+      const detail::CommandOutcome reached = detail::connect(options_, client_);
+      if (reached.exit_code != kDone) return disconnect_with_error(reached.error_message);
     }
     std::string bytes;
     for (const std::vector<std::string>& words : requests) {
       resp::append_command(bytes, std::vector<std::string_view>(words.begin(), words.end()));
     }
     auto replies = client_->send_pipeline(std::move(bytes), requests.size(),
-                                          detail::deadline_in_ms(kReplyTimeoutMs));
+                                          detail::deadline_after_ms(kReplyTimeoutMs));
     if (!replies) return disconnect_with_error(replies.error().text);
     own_call_counts_[name] += requests.size();
     for (const resp::Value& reply : *replies) {
@@ -160,7 +162,7 @@ class WatchedNode {
     if (replies.empty() || replies.front().kind == resp::Kind::kError) return std::nullopt;
     return std::move(replies.front());
   }
-  [[nodiscard]] const std::string& problem() const { return last_error_; }
+  [[nodiscard]] const std::string& last_error() const { return last_error_; }
 
   // The statistics from one poll of the node.
   struct Sample {
@@ -169,7 +171,7 @@ class WatchedNode {
   };
   // Fetches the node's INFO, and its call rates since the last sample. Returns nullopt if a request
   // fails.
-  [[nodiscard]] std::optional<Sample> sample() {
+  [[nodiscard]] std::optional<Sample> take_sample() {
     const auto info = send_command("info", {"INFO", "clients", "memory", "raft", "keyspace"});
     const auto histograms =
         info ? send_command("latency|histogram", {"LATENCY", "HISTOGRAM"}) : info;
@@ -180,7 +182,7 @@ class WatchedNode {
     CallsByCommand totals = parse_latency_histograms(*histograms);
     for (const auto& [name, total] : totals) {
       if (!previous_totals_ || is_monitoring_command(name)) continue;
-      CallStats calls = total.since((*previous_totals_)[name]);
+      CallStats calls = total.delta_since((*previous_totals_)[name]);
       if (calls.count <= own_call_counts_[name]) continue;
       const auto elapsed_ms = static_cast<std::uint64_t>(elapsed.count()) + 1;
       calls.count = ((calls.count - own_call_counts_[name]) * 1000 + elapsed_ms / 2) / elapsed_ms;
@@ -194,10 +196,10 @@ class WatchedNode {
 
  private:
   [[nodiscard]] static bool is_monitoring_command(std::string_view command) {
-    constexpr std::array<std::string_view, 7> kNames = {
+    constexpr std::array<std::string_view, 7> kMonitoringCommands = {
         "hello",         "client|setname", "info",         "latency|histogram",
         "seshat.status", "seshat.sql",     "cluster|nodes"};
-    return std::ranges::find(kNames, command) != kNames.end();
+    return std::ranges::find(kMonitoringCommands, command) != kMonitoringCommands.end();
   }
   std::vector<resp::Value> disconnect_with_error(std::string problem) {
     client_.reset();
@@ -216,15 +218,15 @@ class WatchedNode {
 // ---- The largest keys ---------------------------------------------------------------------------
 
 // Finds the largest keys by scanning all databases, a batch at a time, in repeated passes.
-class LargestKeys {
+class LargestKeyScanner {
  public:
   static constexpr std::size_t kKeysPerBatch = 1000;
   static constexpr std::size_t kMaxScanPages = 8;
 
   void scan_next_batch(WatchedNode& leader, const std::vector<detail::DatabaseSize>& databases) {
-    key_count_ = 0;
+    total_key_count_ = 0;
     last_error_.clear();
-    for (const detail::DatabaseSize& size : databases) key_count_ += size.key_count;
+    for (const detail::DatabaseSize& size : databases) total_key_count_ += size.key_count;
     const std::uint64_t batch_end = scanned_keys_ + kKeysPerBatch;
     for (const detail::DatabaseSize& size : databases) {
       if (size.database < database_) continue;
@@ -233,7 +235,7 @@ class LargestKeys {
       if (scanned_keys_ >= batch_end) return;
       // SCAN stops at the end of a slot range, so one batch may need several calls.
       for (std::size_t pages = 0; pages < kMaxScanPages; ++pages) {
-        if (!scan(leader)) last_error_ = leader.problem();
+        if (!scan_next_page(leader)) last_error_ = leader.last_error();
         if (!last_error_.empty() || cursor_ == "0" ||
             scanned_keys_ + kKeysPerBatch / 2 >= batch_end)
           break;
@@ -252,16 +254,18 @@ class LargestKeys {
     const std::vector<Key>& keys =
         largest_of_last_scan_.empty() ? largest_so_far_ : largest_of_last_scan_;
     if (!last_error_.empty()) return "The largest keys are unknown: " + last_error_ + "\n";
-    if (key_count_ == 0) return "There are no keys.\n";
+    if (total_key_count_ == 0) return "There are no keys.\n";
     Table table({{"LARGEST-KEY"}, {"DB", Align::kRight}, {"TYPE"}, {"SIZE", Align::kRight}});
     for (const Key& key : keys) {
-      constexpr std::size_t kWidth = 48;
-      table.add({key.name.substr(0, kWidth) + (key.name.size() > kWidth ? "..." : ""),
-                 std::to_string(key.database), key.type, size_text(key.size_bytes)});
+      constexpr std::size_t kMaxKeyNameWidth = 48;
+      table.add_row(
+          {key.name.substr(0, kMaxKeyNameWidth) + (key.name.size() > kMaxKeyNameWidth ? "..." : ""),
+           std::to_string(key.database), key.type, size_text(key.size_bytes)});
     }
     if (!largest_of_last_scan_.empty()) return table.text();
-    return table.text() + "These are the largest among the first " + count_text(scanned_keys_) +
-           " of " + count_text(key_count_) + " keys.\n";
+    return table.text() + "These are the largest among the first " +
+           format_with_commas(scanned_keys_) + " of " + format_with_commas(total_key_count_) +
+           " keys.\n";
   }
 
  private:
@@ -274,7 +278,7 @@ class LargestKeys {
   };
 
   // Scans the next page of keys and records the largest ones. Returns false on failure.
-  [[nodiscard]] bool scan(WatchedNode& leader) {
+  [[nodiscard]] bool scan_next_page(WatchedNode& leader) {
     if (!leader.send_command("select", {"SELECT", std::to_string(database_)})) return false;
     const auto page =
         leader.send_command("scan", {"SCAN", cursor_, "COUNT", std::to_string(kKeysPerBatch)});
@@ -291,7 +295,8 @@ class LargestKeys {
     for (std::size_t i = 0; i < sizes.size(); ++i) {
       if (sizes[i].kind == resp::Kind::kError) return false;
       if (sizes[i].kind != resp::Kind::kInteger) continue;  // the key was deleted after SCAN
-      add({requests[i].back(), database_, static_cast<std::uint64_t>(sizes[i].integer)});
+      record_if_large(
+          {requests[i].back(), database_, static_cast<std::uint64_t>(sizes[i].integer)});
     }
     for (Key& key : largest_so_far_) {
       if (!key.type.empty() || key.database != database_) continue;
@@ -302,7 +307,7 @@ class LargestKeys {
     return true;
   }
 
-  void add(Key key) {
+  void record_if_large(Key key) {
     std::erase_if(largest_so_far_, [&](const Key& other) {
       return other.database == key.database && other.name == key.name;
     });
@@ -312,7 +317,7 @@ class LargestKeys {
     if (largest_so_far_.size() > kMaxTableRows) largest_so_far_.pop_back();
   }
 
-  std::uint64_t key_count_ = 0;
+  std::uint64_t total_key_count_ = 0;
   std::string last_error_;                 // the error of the last batch; empty: none
   std::vector<Key> largest_of_last_scan_;  // the largest keys of the last complete scan, if any
   // State of the scan that is in progress
@@ -324,7 +329,7 @@ class LargestKeys {
 
 // ---- The page -----------------------------------------------------------------------------------
 
-inline std::string commands_text(const CallsByCommand& commands) {
+inline std::string busiest_commands_table(const CallsByCommand& commands) {
   if (commands.empty()) return "Clients have sent no commands in the last second.\n";
   std::multimap<std::uint64_t, const CallsByCommand::value_type*, std::greater<>> busiest;
   for (const auto& command : commands) busiest.emplace(command.second.count, &command);
@@ -335,7 +340,8 @@ inline std::string commands_text(const CallsByCommand& commands) {
                {"P99", Align::kRight}});
   for (const auto& [count, command] : busiest) {
     const auto& [name, calls] = *command;
-    table.add({name, count_text(count), calls.percentile_text(50), calls.percentile_text(99)});
+    table.add_row(
+        {name, format_with_commas(count), calls.percentile_text(50), calls.percentile_text(99)});
   }
   return table.text();
 }
@@ -349,9 +355,9 @@ class PageBuilder {
 
   // Queries the cluster and returns the text of the next screen. The first screen shows no request
   // rates, because a rate needs two samples.
-  [[nodiscard]] std::string next() {
+  [[nodiscard]] std::string build_next_page() {
     const std::optional<resp::Value> status = fetch_status();
-    if (!status) return "No node answers: " + node_at(options_.address).problem() + "\n";
+    if (!status) return "No node answers: " + node_at(options_.address).last_error() + "\n";
     const bool has_shards = has_many_shards(*status);
     Table table({{"NODE", Align::kRight},
                  {"ADDRESS"},
@@ -370,20 +376,20 @@ class PageBuilder {
     std::map<std::uint64_t, std::vector<std::string>> rows;
     for (const bool leads : {true, false}) {
       for (const resp::Value& row : status->elements) {
-        if (detail::number(row, "group") != kFirstDataGroup.value) continue;
-        if ((detail::cell(row, "role") == "leader") != leads) continue;
-        const std::uint64_t id = detail::number(row, "node").value_or(0);
+        if (detail::field_as_number(row, "group") != kFirstDataGroup.value) continue;
+        if ((detail::field_as_text(row, "role") == "leader") != leads) continue;
+        const std::uint64_t id = detail::field_as_number(row, "node").value_or(0);
         std::vector<std::string>& cells = rows[id] = sample_node_row(row);
-        if (has_shards && cells[2] != "down") cells[2] = shards_led_by(*status, id);
+        if (has_shards && cells[2] != "down") cells[2] = led_shard_count_text(*status, id);
       }
     }
-    for (auto& [id, cells] : rows) table.add(std::move(cells));
-    std::string page = table.text() + error_lines_ + sql_text(*status);
+    for (auto& [id, cells] : rows) table.add_row(std::move(cells));
+    std::string page = table.text() + error_lines_ + fetch_sql_status_table(*status);
     if (!calls_by_command_.empty() || error_lines_.empty())
-      page += "\n" + commands_text(calls_by_command_);
+      page += "\n" + busiest_commands_table(calls_by_command_);
     if (leader_.node == nullptr) return page + "\nThe keys are unknown: no leader has answered.\n";
     if (has_shards) (void)leader_.node->send_command("seshat.forward", {"SESHAT.FORWARD"});
-    largest_keys_.scan_next_batch(*leader_.node, detail::databases_in_info(leader_.info));
+    largest_keys_.scan_next_batch(*leader_.node, detail::parse_keyspace_info(leader_.info));
     return page + "\n" + largest_keys_.text();
   }
 
@@ -394,10 +400,11 @@ class PageBuilder {
     return nodes_.try_emplace(join_address(address.host, address.port), options).first->second;
   }
 
-  [[nodiscard]] static std::string shards_led_by(const resp::Value& status, std::uint64_t node) {
+  [[nodiscard]] static std::string led_shard_count_text(const resp::Value& status,
+                                                        std::uint64_t node) {
     return std::to_string(std::ranges::count_if(status.elements, [node](const resp::Value& row) {
-      return detail::is_shard_row(row) && detail::number(row, "node") == node &&
-             detail::cell(row, "role") == "leader";
+      return detail::is_shard_row(row) && detail::field_as_number(row, "node") == node &&
+             detail::field_as_text(row, "role") == "leader";
     }));
   }
 
@@ -416,24 +423,27 @@ class PageBuilder {
   }
 
   // Returns the table of the nodes' SQL status, or "" if the cluster has no SQL.
-  [[nodiscard]] std::string sql_text(const resp::Value& status) {
-    const bool has_sql = std::ranges::any_of(
-        status.elements, [](const resp::Value& row) { return detail::cell(row, "kind") == "sql"; });
+  [[nodiscard]] std::string fetch_sql_status_table(const resp::Value& status) {
+    const bool has_sql = std::ranges::any_of(status.elements, [](const resp::Value& row) {
+      return detail::field_as_text(row, "kind") == "sql";
+    });
     if (!has_sql) return {};
     const auto nodes = status_node_->send_command("seshat.sql", {"SESHAT.SQL", "STATUS"});
-    if (!nodes) return "\nThe state of SQL is unknown: " + status_node_->problem() + "\n";
-    return "\n" + sql_table(*nodes);
+    if (!nodes) return "\nThe state of SQL is unknown: " + status_node_->last_error() + "\n";
+    return "\n" + sql_status_table(*nodes);
   }
 
   // Returns the client address of the node in a row of SESHAT.STATUS. Only CLUSTER NODES reports
   // the TLS port, so with TLS the port is parsed from that reply ("...ID HOST:PORT@").
-  [[nodiscard]] HostPort address_of(const resp::Value& row) {
-    HostPort address = split_address(detail::cell(row, "address")).value_or(options_.address);
+  [[nodiscard]] HostPort client_address_of(const resp::Value& row) {
+    HostPort address =
+        split_address(detail::field_as_text(row, "address")).value_or(options_.address);
     if (!options_.tls) return address;
     const std::string lines = status_node_->send_command("cluster|nodes", {"CLUSTER", "NODES"})
                                   .value_or(resp::Value{})
                                   .text;
-    const std::size_t end = lines.find('@', lines.find(hex_16(*detail::number(row, "node")) + " "));
+    const std::size_t end =
+        lines.find('@', lines.find(to_padded_hex(*detail::field_as_number(row, "node")) + " "));
     if (end == std::string::npos) return address;
     const std::size_t begin = lines.rfind(':', end) + 1;
     address.port = parse_number<std::uint16_t>(lines.substr(begin, end - begin)).value_or(0);
@@ -442,16 +452,17 @@ class PageBuilder {
 
   // Fetches the statistics of the node that `row` describes, and returns the node's table cells.
   [[nodiscard]] std::vector<std::string> sample_node_row(const resp::Value& row) {
-    using detail::cell;
-    std::vector<std::string> cells = {cell(row, "node"), cell(row, "address"), cell(row, "role")};
+    using detail::field_as_text;
+    std::vector<std::string> cells = {field_as_text(row, "node"), field_as_text(row, "address"),
+                                      field_as_text(row, "role")};
     cells.resize(9);
-    const std::string state = cell(row, "state");
+    const std::string state = field_as_text(row, "state");
     if (state == "down") cells[2] = state;
-    if (state == "down" || !detail::number(row, "node")) return cells;
-    WatchedNode& node = node_at(address_of(row));
-    const std::optional<WatchedNode::Sample> sample = node.sample();
+    if (state == "down" || !detail::field_as_number(row, "node")) return cells;
+    WatchedNode& node = node_at(client_address_of(row));
+    const std::optional<WatchedNode::Sample> sample = node.take_sample();
     if (!sample) {
-      error_lines_ += "Node " + cells[0] + ": " + node.problem() + "\n";
+      error_lines_ += "Node " + cells[0] + ": " + node.last_error() + "\n";
       return cells;
     }
     CallStats all;
@@ -459,17 +470,18 @@ class PageBuilder {
       all.add(calls);
       calls_by_command_[name].add(calls);
     }
-    cells[3] = count_text(all.count);
+    cells[3] = format_with_commas(all.count);
     cells[4] = all.percentile_text(50);
     cells[5] = all.percentile_text(99);
-    const std::uint64_t clients = info_number(sample->info, "connected_clients");
+    const std::uint64_t clients = parse_info_number(sample->info, "connected_clients");
     // Do not count the connection of `seshat top` itself.
-    cells[7] = count_text(std::max<std::uint64_t>(clients, 1) - 1);
-    cells[8] = size_text(info_number(sample->info, "used_memory"));
+    cells[7] = format_with_commas(std::max<std::uint64_t>(clients, 1) - 1);
+    cells[8] = size_text(parse_info_number(sample->info, "used_memory"));
     if (cells[2] == "leader") leader_ = {&node, sample->info};
-    const std::uint64_t applied = info_number(sample->info, "raft_group_1_applied_index");
-    const std::uint64_t committed = info_number(leader_.info, "raft_group_1_commit_index");
-    if (leader_.node != nullptr) cells[6] = count_text(committed - std::min(committed, applied));
+    const std::uint64_t applied = parse_info_number(sample->info, "raft_group_1_applied_index");
+    const std::uint64_t committed = parse_info_number(leader_.info, "raft_group_1_commit_index");
+    if (leader_.node != nullptr)
+      cells[6] = format_with_commas(committed - std::min(committed, applied));
     if (state != "active") cells[2] += ", " + state;
     return cells;
   }
@@ -477,8 +489,8 @@ class PageBuilder {
   const Options& options_;
   std::map<std::string, WatchedNode> nodes_;  // connections, by "host:port"
   WatchedNode* status_node_ = nullptr;        // the node that last answered SESHAT.STATUS
-  LargestKeys largest_keys_;
-  // Data collected during the current call of next()
+  LargestKeyScanner largest_keys_;
+  // Data collected during the current call of build_next_page()
   CallsByCommand calls_by_command_;
   // One line of output for each node that has a problem.
   std::string error_lines_;
@@ -492,9 +504,9 @@ class PageBuilder {
 
 // Keeps the terminal in raw mode while it exists: key presses arrive at once, without echo. Ctrl-C
 // is read as a key and SIGTERM is blocked, so that the destructor can restore the terminal.
-class Terminal {
+class RawTerminal {
  public:
-  Terminal() : is_stdin_terminal_(::tcgetattr(STDIN_FILENO, &saved_settings_) == 0) {
+  RawTerminal() : is_stdin_terminal_(::tcgetattr(STDIN_FILENO, &saved_settings_) == 0) {
     termios raw = saved_settings_;
     raw.c_lflag &= ~static_cast<tcflag_t>(ICANON | ECHO | ISIG);
     if (is_stdin_terminal_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &raw);
@@ -502,15 +514,15 @@ class Terminal {
     sigaddset(&blocked_signals_, SIGTERM);
     (void)::pthread_sigmask(SIG_BLOCK, &blocked_signals_, nullptr);
   }
-  ~Terminal() {
+  ~RawTerminal() {
     if (is_stdin_terminal_) (void)::tcsetattr(STDIN_FILENO, TCSANOW, &saved_settings_);
     (void)::pthread_sigmask(SIG_UNBLOCK, &blocked_signals_, nullptr);
   }
-  Terminal(const Terminal&) = delete;
-  Terminal& operator=(const Terminal&) = delete;
+  RawTerminal(const RawTerminal&) = delete;
+  RawTerminal& operator=(const RawTerminal&) = delete;
 
   // Draws `page` over the old screen contents. Clearing the screen first would cause flicker.
-  static void show(std::string_view page, std::ostream& out) {
+  static void draw_page(std::string_view page, std::ostream& out) {
     winsize size{};
     const bool is_known = ::ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_row != 0;
     const std::size_t columns = is_known ? size.ws_col : page.size();
@@ -524,7 +536,7 @@ class Terminal {
   }
 
   // Waits for one refresh interval or a key press. Returns false if the user wants to quit.
-  [[nodiscard]] bool wait() const {
+  [[nodiscard]] bool wait_for_next_refresh() const {
     sigset_t pending;
     if (::sigpending(&pending) == 0 && sigismember(&pending, SIGTERM) == 1) return false;
     pollfd keys{is_stdin_terminal_ ? STDIN_FILENO : -1, POLLIN, 0};
@@ -544,20 +556,22 @@ class Terminal {
 
 inline int top(const Options& options, std::ostream& out, std::ostream& err) {
   std::unique_ptr<Client> client;
-  const detail::Answer answer = detail::ask(options, {"SESHAT.STATUS"}, client, err);
-  if (answer.code != kDone) return detail::fail(options, answer, out, err);
+  const detail::CommandOutcome answer =
+      detail::call_with_retries(options, {"SESHAT.STATUS"}, client, err);
+  if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
   client.reset();
   top_detail::PageBuilder pages(options);
   if (::isatty(STDOUT_FILENO) != 1) {
-    (void)pages.next();
+    (void)pages.build_next_page();
     std::this_thread::sleep_for(std::chrono::milliseconds(top_detail::kRefreshIntervalMs));
-    out << pages.next();
+    out << pages.build_next_page();
     return kDone;
   }
-  const top_detail::Terminal terminal;
+  const top_detail::RawTerminal terminal;
   do {
-    top_detail::Terminal::show("seshat top: press q to quit\n\n" + pages.next(), out);
-  } while (out.good() && terminal.wait());
+    top_detail::RawTerminal::draw_page("seshat top: press q to quit\n\n" + pages.build_next_page(),
+                                       out);
+  } while (out.good() && terminal.wait_for_next_refresh());
   return kDone;
 }
 

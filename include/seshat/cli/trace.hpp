@@ -41,16 +41,16 @@ struct TracedReply {
                                                     const std::vector<std::string>& words,
                                                     Client::Deadline deadline) {
   constexpr std::chrono::milliseconds kPollInterval{5};
-  const Result<resp::Value> id = client.ask({"SESHAT.TRACE", "NEXT"}, deadline);
+  const Result<resp::Value> id = client.call({"SESHAT.TRACE", "NEXT"}, deadline);
   if (!id) return id.error();
   if (id->kind != resp::Kind::kInteger) return TracedReply{*id, {}};  // tracing was refused
-  Result<resp::Value> reply = client.ask(words, deadline);
+  Result<resp::Value> reply = client.call(words, deadline);
   if (!reply) return reply.error();
   const std::vector<std::string> get = {"SESHAT.TRACE", "GET", std::to_string(id->integer)};
   const auto give_up_at =
       std::min(deadline, std::chrono::steady_clock::now() + std::chrono::seconds(3));
   while (true) {
-    Result<resp::Value> traces = client.ask(get, deadline);
+    Result<resp::Value> traces = client.call(get, deadline);
     if (!traces) return traces.error();
     if (!traces->elements.empty()) return TracedReply{*std::move(reply), traces->elements.front()};
     const bool is_over =
@@ -63,7 +63,7 @@ struct TracedReply {
 namespace trace_detail {
 
 // One step of a trace, shown as one row of the table.
-struct Row {
+struct StepRow {
   std::string name;
   std::uint64_t node = 0;
   std::size_t depth = 0;
@@ -73,23 +73,24 @@ struct Row {
 
 // Returns the numeric field `name` of `map`, or 0 if the field is missing.
 inline std::uint64_t number_field(const resp::Value& map, std::string_view name) {
-  return detail::number(map, name).value_or(0);
+  return detail::field_as_number(map, name).value_or(0);
 }
 
 // Replaces unprintable characters with '?', so that text from a node can't control the terminal.
-inline std::string printable(std::string text) {
+inline std::string replace_unprintable(std::string text) {
   for (char& c : text) c = c >= ' ' && c <= '~' ? c : '?';
   return text;
 }
 
 // Converts each step of a trace to a row of the printed table.
-inline std::vector<Row> rows_of(const resp::Value& trace) {
+inline std::vector<StepRow> parse_step_rows(const resp::Value& trace) {
   constexpr std::size_t kMaxDepth = 8;
-  std::vector<Row> rows;
-  const resp::Value* steps = detail::field(trace, "steps");
+  std::vector<StepRow> rows;
+  const resp::Value* steps = detail::find_field(trace, "steps");
   if (steps == nullptr) return rows;
   for (const resp::Value& step : steps->elements) {
-    rows.push_back({printable(detail::cell(step, "name")), number_field(step, "node"),
+    rows.push_back({replace_unprintable(detail::field_as_text(step, "name")),
+                    number_field(step, "node"),
                     std::min<std::size_t>(number_field(step, "depth"), kMaxDepth),
                     number_field(step, "begin-us"), number_field(step, "took-us")});
   }
@@ -97,24 +98,24 @@ inline std::vector<Row> rows_of(const resp::Value& trace) {
 }
 
 // Formats microseconds as milliseconds: 1420 becomes "1.420".
-inline std::string ms_text(std::uint64_t us) {
+inline std::string format_us_as_ms(std::uint64_t us) {
   const std::string fraction = std::to_string(us % 1000);
   return std::to_string(us / 1000) + "." + std::string(3 - fraction.size(), '0') + fraction;
 }
 
 // Returns the bar of '#' characters for `row`, on a time axis that ends at `end_us`. A bar has at
 // least one character.
-inline std::string bar(const Row& row, std::uint64_t end_us) {
-  constexpr std::uint64_t kWidth = 40;
+inline std::string timeline_bar(const StepRow& row, std::uint64_t end_us) {
+  constexpr std::uint64_t kTimelineWidth = 40;
   const auto column = [&](std::uint64_t us) {
-    return us * kWidth / std::max<std::uint64_t>(end_us, 1);
+    return us * kTimelineWidth / std::max<std::uint64_t>(end_us, 1);
   };
-  const std::uint64_t begin = std::min(column(row.begin_us), kWidth - 1);
+  const std::uint64_t begin = std::min(column(row.begin_us), kTimelineWidth - 1);
   const std::uint64_t end = std::max(column(row.begin_us + row.duration_us), begin + 1);
   return std::string(begin, ' ') + std::string(end - begin, '#');
 }
 
-inline std::string padded(const std::string& text, std::size_t width, Align align) {
+inline std::string pad_to_width(const std::string& text, std::size_t width, Align align) {
   const std::string gap(width - std::min(width, text.size()), ' ');
   return align == Align::kRight ? gap + text : text + gap;
 }
@@ -123,33 +124,34 @@ inline std::string padded(const std::string& text, std::size_t width, Align alig
 
 // Formats the steps of a trace as a table with a bar for each step.
 [[nodiscard]] inline std::string waterfall_text(const resp::Value& trace) {
-  using trace_detail::ms_text;
-  using trace_detail::padded;
-  const std::vector<trace_detail::Row> rows = trace_detail::rows_of(trace);
+  using trace_detail::format_us_as_ms;
+  using trace_detail::pad_to_width;
+  const std::vector<trace_detail::StepRow> rows = trace_detail::parse_step_rows(trace);
   std::size_t width = 4;
   std::uint64_t end_us = 0;
-  for (const trace_detail::Row& row : rows) {
+  for (const trace_detail::StepRow& row : rows) {
     width = std::max(width, 2 * row.depth + row.name.size());
     end_us = std::max(end_us, row.begin_us + row.duration_us);
   }
-  const std::size_t time_width = std::max<std::size_t>(ms_text(end_us).size(), 8);
-  std::string out = padded("STEP", width, Align::kLeft) + "  NODE  " +
-                    padded("START-MS", time_width, Align::kRight) + "  " +
-                    padded("TOOK-MS", time_width, Align::kRight) + "\n";
-  for (const trace_detail::Row& row : rows) {
-    out += padded(std::string(2 * row.depth, ' ') + row.name, width, Align::kLeft) + "  " +
-           padded(std::to_string(row.node), 4, Align::kRight) + "  " +
-           padded(ms_text(row.begin_us), time_width, Align::kRight) + "  " +
-           padded(ms_text(row.duration_us), time_width, Align::kRight) + "  " +
-           trace_detail::bar(row, end_us) + "\n";
+  const std::size_t time_width = std::max<std::size_t>(format_us_as_ms(end_us).size(), 8);
+  std::string out = pad_to_width("STEP", width, Align::kLeft) + "  NODE  " +
+                    pad_to_width("START-MS", time_width, Align::kRight) + "  " +
+                    pad_to_width("TOOK-MS", time_width, Align::kRight) + "\n";
+  for (const trace_detail::StepRow& row : rows) {
+    out += pad_to_width(std::string(2 * row.depth, ' ') + row.name, width, Align::kLeft) + "  " +
+           pad_to_width(std::to_string(row.node), 4, Align::kRight) + "  " +
+           pad_to_width(format_us_as_ms(row.begin_us), time_width, Align::kRight) + "  " +
+           pad_to_width(format_us_as_ms(row.duration_us), time_width, Align::kRight) + "  " +
+           trace_detail::timeline_bar(row, end_us) + "\n";
   }
   return out;
 }
 
 // Formats the reply to a command as human-readable text.
 [[nodiscard]] inline std::string reply_text(const resp::Value& reply) {
-  if (reply.kind == resp::Kind::kSimpleString) return trace_detail::printable(reply.text);
-  if (reply.kind == resp::Kind::kError) return "(error) " + trace_detail::printable(reply.text);
+  if (reply.kind == resp::Kind::kSimpleString) return trace_detail::replace_unprintable(reply.text);
+  if (reply.kind == resp::Kind::kError)
+    return "(error) " + trace_detail::replace_unprintable(reply.text);
   std::string json;
   append_json(json, reply);
   return json;

@@ -49,7 +49,7 @@ class AutoFounding {
                     node.cluster_id.empty(), !node.cluster_id.empty()} {}
 
   // Returns this node's founding state, for the reply to a join request from `requester`.
-  [[nodiscard]] FounderReport report_to(NodeId requester) {
+  [[nodiscard]] FounderReport make_report_for(NodeId requester) {
     if (requester == first_founder()) has_reported_undecided_ = true;
     return own_report_;
   }
@@ -57,10 +57,10 @@ class AutoFounding {
   void note_cluster_exists() { own_report_.knows_cluster = true; }
 
   // Marks the start of a join request. Only one request may be in flight.
-  void begin_request() { has_reported_undecided_ = false; }
+  void begin_join_request() { has_reported_undecided_ = false; }
   // Handles the reply to a join request. This node becomes a founder if it is in the reply's list
   // of founders.
-  void on_reply(const CallReply& reply) {
+  void on_join_reply(const CallReply& reply) {
     if (!reply.founder || reply.founder->knows_cluster) note_cluster_exists();
     if (!reply.founder) return;
     const FounderReport& other = *reply.founder;
@@ -77,7 +77,7 @@ class AutoFounding {
   }
   // Ends a round in which each initial member was sent a join request. Returns a description of
   // what this node still waits for, or "" if a cluster already exists.
-  [[nodiscard]] std::string end_round(std::uint64_t now_ms);
+  [[nodiscard]] std::string end_join_round(std::uint64_t now_ms);
 
   // Returns the record of the cluster's founders, or nullopt until this node has become a founder.
   [[nodiscard]] const std::optional<Origin>& origin() const { return origin_; }
@@ -102,7 +102,7 @@ class AutoFounding {
   // What this node tells the other initial members about itself while they form the cluster.
   FounderReport own_report_;
   // Whether this node has reported "I have no cluster" to the node first_founder() since the last
-  // call of begin_request().
+  // call of begin_join_request().
   bool has_reported_undecided_ = false;
   // Nodes that reported in this round of join requests that they have no cluster.
   Incarnations undecided_nodes_;
@@ -118,7 +118,7 @@ class AutoFounding {
 // Evaluates a round of join requests, and may create the cluster. That requires a moment at which
 // no founder had a cluster (invariant 1 at the top of this file). Replies arrive at different
 // times, so it takes two rounds with equal results to prove this.
-inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
+inline std::string AutoFounding::end_join_round(std::uint64_t now_ms) {
   undecided_nodes_[own_report_.id] = own_report_.incarnation;
   Incarnations founders;
   std::string missing;
@@ -144,19 +144,19 @@ inline std::string AutoFounding::end_round(std::uint64_t now_ms) {
 // Returns why the member `node` can't be replaced by a node without data now, or nullopt if it can.
 // Call it on the leader. `is_connected` says whether a peer is connected to the leader. The checks
 // of `seshat leave` run later, when the old member is removed.
-[[nodiscard]] inline std::optional<std::string> why_not_replace(
+[[nodiscard]] inline std::optional<std::string> why_cannot_replace(
     NodeId node, const std::function<bool(NodeId)>& is_connected, const Placement& placement) {
   const std::string node_name = "node " + std::to_string(node.value);
   const auto is_running = [&](NodeId each) {
-    return is_connected(each) || placement.is_reached_by_any(each);
+    return is_connected(each) || placement.can_any_node_reach(each);
   };
   if (is_running(node))
     return node_name +
            " is still running with its data; if this is another node, give it its own node.id";
-  if (!placement.map()) return "the cluster is still being founded";
-  for (const GroupId shard : placement.shards_on(node)) {
+  if (!placement.shard_map()) return "the cluster is still being founded";
+  for (const GroupId shard : placement.shards_on_node(node)) {
     const NodeId leader = placement.leader(shard);
-    const GroupInfo& plan = *placement.map_entry(shard);
+    const GroupInfo& plan = *placement.shard_map_entry(shard);
     // Count the running replicas too, because a leader needs an election timeout to notice that it
     // has lost its majority.
     const bool has_majority =

@@ -41,16 +41,16 @@ class CallbackWaiters {
                    FailureCallback failed)
         : owner_(owner), id_(id), on_done_(std::move(done)), on_failure_(std::move(failed)) {}
 
-    void done(const Outcome& outcome) override {
+    void on_done(const Outcome& outcome) override {
       const auto self = owner_.waiters_.extract(id_);
       on_done_(outcome);
     }
-    void readable() override { done({}); }
-    void failed(Refusal refusal) override {
+    void on_readable() override { on_done({}); }
+    void on_failed(Refusal refusal) override {
       const auto self = owner_.waiters_.extract(id_);
       on_failure_(refusal);
     }
-    [[nodiscard]] bool is_forwarded() const override { return true; }
+    [[nodiscard]] bool must_be_forwarded() const override { return true; }
 
    private:
     CallbackWaiters& owner_;

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/cluster_changes.hpp - membership changes: from a request to the configuration of
 // every Raft group.
-//   join, leave, promote ──> requests ──> next_record() ──> record of the system group (membership.hpp)
+//   join, leave, promote ──> requests ──> next_membership_record() ──> record of the system group (membership.hpp)
 //   (calls, SESHAT.*)                                            │ desired state
-//                                  the leader of each group: reconcile()
+//                                  the leader of each group: reconcile_configuration()
 //                                                                v
 //                                       Raft's configurations, system group first
 //                                                                │ actual state
-//                     caught up: active <── next_record() <──────┴──> out of all groups: removed
+//                     caught up: active <── next_membership_record() <──────┴──> out of all groups: removed
 //
 // All decisions depend on the record and on the actual configurations, not on earlier requests. So
 // a new leader can continue a change that its predecessor began.
@@ -55,7 +55,7 @@ class ClusterChanges {
     // Sends an RPC to `node`. `answer` gets the reply, or an error status if no reply arrives.
     virtual void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) = 0;
   };
-  using Answer = std::function<void(CallReply)>;
+  using ReplyCallback = std::function<void(CallReply)>;
 
   struct Options {
     bool auto_promote = true;
@@ -72,20 +72,20 @@ class ClusterChanges {
         placement_(placement),
         clock_(clock),
         other_nodes_(other_nodes) {
-    for (const auto& [id, replica] : groups) add(*replica);
+    for (const auto& [id, replica] : groups) add_replica(*replica);
   }
   // Registers this node's replica of a group.
-  void add(Replica& replica) {
+  void add_replica(Replica& replica) {
     if (replica.kind() == GroupKind::kSql) sql_replica_ = &replica;
     if (sql_replica_ != &replica)
-      (replica.is_placed() ? shards_ : replicas_)[replica.group()] = &replica;
+      (replica.is_placed() ? shard_replicas_ : cluster_wide_replicas_)[replica.group()] = &replica;
   }
 
   // ---- requests
   // Handles an administrator's request to this node. Forwards it to the leader if necessary.
-  void administer(const AdminRequest& request, Answer answer);
+  void route_admin_request(const AdminRequest& request, ReplyCallback answer);
   // Handles a join or admin request from another node, without forwarding it to the leader.
-  void handle(const CallRequest& request, Answer answer);
+  void handle_peer_request(const CallRequest& request, ReplyCallback answer);
 
   // ---- execution
   // Reconfigures the groups that this node leads to match the membership record, and answers
@@ -93,14 +93,14 @@ class ClusterChanges {
   void tick();
   // Records that peers have reported this node's removal, and answers the waiting requests. A
   // removed node receives no more log entries, so its own membership record can't show the removal.
-  void removed() {
+  void on_self_removed() {
     was_removed_ = true;
-    answer_pending();
+    answer_pending_requests();
   }
   // Returns the membership record that the system group's leader should propose next, if any.
-  [[nodiscard]] std::optional<ClusterMembership> next_record(std::uint64_t time_ms);
+  [[nodiscard]] std::optional<ClusterMembership> next_membership_record(std::uint64_t time_ms);
   // Returns the changes to the shard map that operators have requested from this leader.
-  [[nodiscard]] Placement::Overrides overrides() const {
+  [[nodiscard]] Placement::Overrides placement_overrides() const {
     Placement::Overrides overrides;
     for (const auto& [shard, request] : requested_leaders_)
       overrides.leaders[shard] = request.first;
@@ -113,21 +113,21 @@ class ClusterChanges {
 
  private:
   // A learner has caught up when it has applied everything that was committed this long ago.
-  static constexpr std::uint64_t kMaxLagMs = 2'000;
+  static constexpr std::uint64_t kMaxLearnerLagMs = 2'000;
   // How often a leaving node is asked to transfer its leadership.
-  static constexpr std::uint64_t kRetryTransferMs = 1'000;
+  static constexpr std::uint64_t kTransferRetryIntervalMs = 1'000;
   // The maximum number of leadership transfers that one request may start in each group.
   static constexpr int kMaxTransferAttempts = 3;
 
   // The stage of a request. A membership change is kRequested until it is in the membership record.
   // Then it is kRecorded, and any leader will complete it. A leadership transfer is kTransferring
   // until it succeeds (kDone) or fails (kGivenUp).
-  enum class Progress : std::uint8_t { kRequested, kRecorded, kTransferring, kDone, kGivenUp };
+  enum class RequestStage : std::uint8_t { kRequested, kRecorded, kTransferring, kDone, kGivenUp };
   struct PendingRequest {
     NodeId target_node;
     std::uint64_t deadline_ms;
-    std::function<Progress()> progress;
-    Answer answer;
+    std::function<RequestStage()> progress;
+    ReplyCallback answer;
   };
   // A group's commit index at one point in time.
   struct CommitSample {
@@ -140,33 +140,34 @@ class ClusterChanges {
     bool force = false;
   };
   // The state of a requested leadership transfer in one group.
-  struct Transfer {
+  struct LeadershipTransfer {
     Term requested_in_term;
     int attempts = 0;
     bool target_has_led = false;  // the requested leader has led the group since the request
   };
 
   // Returns this node's replica of the system group, which stores the members and the shard map.
-  [[nodiscard]] Replica& system() const { return *replicas_.at(kSystemGroup); }
-  [[nodiscard]] bool leads_system_group() const { return system().raft().is_leader(); }
+  [[nodiscard]] Replica& system_replica() const { return *cluster_wide_replicas_.at(kSystemGroup); }
+  [[nodiscard]] bool leads_system_group() const { return system_replica().raft().is_leader(); }
   [[nodiscard]] CallReply not_leader_reply() const {
-    const NodeId leader = system().raft().leader();
+    const NodeId leader = system_replica().raft().leader();
     if (leader == NodeId{}) return {CallStatus::kNotReady, "the cluster has no leader now"};
     return {CallStatus::kNotLeader, "node " + std::to_string(leader.value) + " leads",
-            membership_.addr(leader), membership_.client_addr(leader)};
+            membership_.peer_addr(leader), membership_.client_addr(leader)};
   }
   [[nodiscard]] CallRequest make_call_request(const AdminRequest& request) const {
     return {membership_.self().node_id, membership_.cluster_id(), {}, request};
   }
   // Returns whether a leave or promote request has already taken effect, as when a client retries.
-  [[nodiscard]] bool is_done(const AdminRequest& request) const {
-    const auto state = membership_.state(request.node);
+  [[nodiscard]] bool has_taken_effect(const AdminRequest& request) const {
+    const auto state = membership_.member_state(request.node);
     if (request.action == AdminAction::kLeave) return state == MemberState::kRemoved;
     return state == MemberState::kActive && is_voter_everywhere(request.node);
   }
   // Queues a request about `target_node`. Calls `answer` when `progress` reports the request's end,
   // or after a timeout.
-  void wait_for(NodeId target_node, std::function<Progress()> progress, Answer answer) {
+  void add_pending_request(NodeId target_node, std::function<RequestStage()> progress,
+                           ReplyCallback answer) {
     pending_requests_.push_back({target_node, clock_.now_ms() + options_.answer_timeout_ms,
                                  std::move(progress), std::move(answer)});
   }
@@ -177,22 +178,22 @@ class ClusterChanges {
   }
 
   // Handles a node's request to join the cluster.
-  void join(const JoinRequest& request, Answer answer);
+  void handle_join_request(const JoinRequest& request, ReplyCallback answer);
   // Executes an admin request, or refuses it if this node does not lead the system group.
-  void handle_admin(const AdminRequest& request, Answer answer);
-  [[nodiscard]] std::optional<std::string> why_not_leave(NodeId node, bool force) const {
+  void handle_admin_request(const AdminRequest& request, ReplyCallback answer);
+  [[nodiscard]] std::optional<std::string> why_cannot_leave(NodeId node, bool force) const {
     const std::string node_name = "node " + std::to_string(node.value);
-    const auto state = membership_.state(node);
+    const auto state = membership_.member_state(node);
     if (!state) return node_name + " is not a member";
     std::vector<NodeId> voters = future_voters();
     if (std::erase(voters, node) == 0) return std::nullopt;
     if (voters.empty()) return node_name + " is the last voter and can't be removed";
     return force ? std::nullopt : why_no_live_majority(voters);
   }
-  [[nodiscard]] std::optional<std::string> why_not_promote(NodeId node, bool force) const;
+  [[nodiscard]] std::optional<std::string> why_cannot_promote(NodeId node, bool force) const;
   [[nodiscard]] std::optional<std::string> why_cannot_lead(NodeId node) const {
     const std::string node_name = "node " + std::to_string(node.value);
-    const auto state = membership_.state(node);
+    const auto state = membership_.member_state(node);
     if (!state) return node_name + " is not a member";
     if (state != MemberState::kActive) return node_name + " is not a voter, so it can't lead";
     if (node == membership_.self().node_id || other_nodes_.is_connected(node)) return std::nullopt;
@@ -202,7 +203,7 @@ class ClusterChanges {
   // Returns the voters as they will be after all requested changes. If two nodes leave at the same
   // time, neither may count as a remaining voter for the other.
   [[nodiscard]] std::vector<NodeId> future_voters() const {
-    std::vector<NodeId> voters = membership_.roles().voters;
+    std::vector<NodeId> voters = membership_.desired_configuration().voters;
     for (const auto& [node, wanted] : requested_states_) {
       std::erase(voters, node);
       if (wanted.state == MemberState::kActive) voters.push_back(node);
@@ -221,29 +222,29 @@ class ClusterChanges {
            std::to_string(live) + " can be reached, too few for a majority (" +
            std::to_string(needed) + " are needed): start other nodes first, or use FORCE";
   }
-  void handle_move_request(const AdminRequest& request, Answer answer);
+  void handle_move_request(const AdminRequest& request, ReplyCallback answer);
   // Handles a request to record `at_ms` as the time of the cluster's last backup.
-  void note_backup(std::uint64_t at_ms, Answer answer);
-  void prefer_leader(const AdminRequest& request, Answer answer);
+  void record_backup_time(std::uint64_t at_ms, ReplyCallback answer);
+  void set_preferred_leader(const AdminRequest& request, ReplyCallback answer);
   // Transfers leadership to `request.node`: in all groups if `everywhere` is set, and otherwise in
   // the groups that this node leads.
-  void transfer(const AdminRequest& request, bool everywhere, Answer answer);
+  void transfer_leadership(const AdminRequest& request, bool everywhere, ReplyCallback answer);
   // Advances the transfer of one group's leadership to node `to`. If another node leads the group,
   // that node is asked to transfer only if `everywhere` is set.
-  [[nodiscard]] Progress transfer_group(Replica& replica, NodeId to, bool everywhere,
-                                        Transfer& transfer);
+  [[nodiscard]] RequestStage advance_group_transfer(Replica& replica, NodeId to, bool everywhere,
+                                                    LeadershipTransfer& transfer);
   // Asks `leader` to transfer leadership to `to`, and ignores the reply.
-  void request_transfer(NodeId leader, NodeId to) {
+  void send_transfer_request(NodeId leader, NodeId to) {
     other_nodes_.call(leader, make_call_request({AdminAction::kTransferLeader, to}),
                       [](const CallReply&) {});
   }
 
   // Changes the group's Raft configuration to match the membership record or the shard map.
-  void reconcile(GroupId group, Replica& replica);
+  void reconcile_configuration(GroupId group, Replica& replica);
   // Returns whether this node has heard from the system group's leader since it became the leader
   // of `group`. Until then it may be partitioned, and its membership record may be stale.
   [[nodiscard]] bool has_heard_from_system_leader(GroupId group, const raft::Raft& raft) {
-    const raft::Raft& system_raft = system().raft();
+    const raft::Raft& system_raft = system_replica().raft();
     if (system_raft.is_leader()) return true;
     LeadershipStart& start = leadership_starts_[group];
     if (start.term != raft.current_term()) {
@@ -254,16 +255,16 @@ class ClusterChanges {
   }
   // Transfers leadership to the most up-to-date voter that is not leaving the cluster.
   void transfer_to_remaining_voter(Replica& replica) {
-    if (replica.has_transfer_planner()) return replica.request_transfer({});
+    if (replica.has_transfer_planner()) return replica.request_leadership_transfer({});
     const std::vector<raft::PeerStatus> peers = replica.raft().peers();
     const raft::PeerStatus* most_advanced = nullptr;
     for (const raft::PeerStatus& peer : peers) {
-      const bool stays = membership_.state(peer.id) == MemberState::kActive;
+      const bool stays = membership_.member_state(peer.id) == MemberState::kActive;
       if (!stays || !peer.reachable || !replica.raft().configuration().is_voter(peer.id)) continue;
       if (most_advanced == nullptr || peer.match_index > most_advanced->match_index)
         most_advanced = &peer;
     }
-    if (most_advanced != nullptr) replica.request_transfer(most_advanced->id);
+    if (most_advanced != nullptr) replica.request_leadership_transfer(most_advanced->id);
   }
   // Asks each leader that is leaving the cluster to transfer its leadership. Such a node may be
   // removed from the system group before it learns that it is leaving. Without this request, it
@@ -271,61 +272,65 @@ class ClusterChanges {
   void replace_leaving_leaders() {
     const std::uint64_t now_ms = clock_.now_ms();
     if (now_ms < next_transfer_attempt_ms_) return;
-    next_transfer_attempt_ms_ = now_ms + kRetryTransferMs;
-    for (const auto& [id, replica] : replicas_) {
+    next_transfer_attempt_ms_ = now_ms + kTransferRetryIntervalMs;
+    for (const auto& [id, replica] : cluster_wide_replicas_) {
       const raft::Raft& raft = replica->raft();
-      if (raft.is_leader() || membership_.state(raft.leader()) != MemberState::kLeaving) continue;
+      if (raft.is_leader() || membership_.member_state(raft.leader()) != MemberState::kLeaving)
+        continue;
       const std::vector<NodeId>& voters = raft.configuration().voters;
       const auto successor = std::find_if(voters.begin(), voters.end(), [&](NodeId voter) {
-        return membership_.state(voter) == MemberState::kActive;
+        return membership_.member_state(voter) == MemberState::kActive;
       });
-      if (successor != voters.end()) request_transfer(raft.leader(), *successor);
+      if (successor != voters.end()) send_transfer_request(raft.leader(), *successor);
     }
   }
   // Returns whether the system group's Raft configuration is committed and agrees with the
   // membership record.
-  [[nodiscard]] bool system_matches_record() const {
-    const raft::Raft& raft = system().raft();
+  [[nodiscard]] bool is_system_group_reconciled() const {
+    const raft::Raft& raft = system_replica().raft();
     return raft.configuration_index() <= raft.commit_index() &&
-           raft.configuration() == membership_.roles();
+           raft.configuration() == membership_.desired_configuration();
   }
   // Returns whether `node` has applied each group's log up to the index that `index_of` returns.
   template <class IndexOf>
-  [[nodiscard]] bool has_applied(NodeId node, IndexOf index_of) const;
+  [[nodiscard]] bool has_applied_up_to(NodeId node, IndexOf index_of) const;
   // Returns whether `node` is a member of every group and has applied the current configurations.
   // Until then `node` must not vote: if its id was used before, older log entries may name it as
   // the only voter, and it would elect itself.
   [[nodiscard]] bool has_applied_configs(NodeId node) const {
-    return has_applied(node, [node](GroupId, const raft::Raft& raft) -> std::optional<Index> {
+    return has_applied_up_to(node, [node](GroupId, const raft::Raft& raft) -> std::optional<Index> {
       if (!raft.configuration().has(node)) return std::nullopt;
       return raft.configuration_index();
     });
   }
-  // Returns whether `node` has applied the current configurations and lags by at most kMaxLagMs.
+  // Returns whether `node` has applied the current configurations and lags by at most kMaxLearnerLagMs.
   [[nodiscard]] bool has_caught_up(NodeId node) const {
     return has_applied_configs(node) &&
-           has_applied(node, [this](GroupId group, const raft::Raft&) -> std::optional<Index> {
-             const auto history = commit_history_.find(group);
-             if (history == commit_history_.end() || history->second.empty()) return std::nullopt;
-             return history->second.front().index;
-           });
+           has_applied_up_to(node,
+                             [this](GroupId group, const raft::Raft&) -> std::optional<Index> {
+                               const auto history = commit_history_.find(group);
+                               if (history == commit_history_.end() || history->second.empty())
+                                 return std::nullopt;
+                               return history->second.front().index;
+                             });
   }
-  // Returns whether `node` is a voter in all groups of `replicas_`, with no membership change in
+  // Returns whether `node` is a voter in all groups of `cluster_wide_replicas_`, with no membership change in
   // progress.
   [[nodiscard]] bool is_voter_everywhere(NodeId node) const {
-    return std::all_of(replicas_.begin(), replicas_.end(), [&](const auto& group) {
-      const raft::Raft& raft = group.second->raft();
-      const std::vector<NodeId>& voters = raft.configuration().voters;
-      return raft.is_current() && !raft.configuration().is_joint() &&
-             raft.configuration_index() <= raft.commit_index() &&
-             std::find(voters.begin(), voters.end(), node) != voters.end();
-    });
+    return std::all_of(cluster_wide_replicas_.begin(), cluster_wide_replicas_.end(),
+                       [&](const auto& group) {
+                         const raft::Raft& raft = group.second->raft();
+                         const std::vector<NodeId>& voters = raft.configuration().voters;
+                         return raft.is_current() && !raft.configuration().is_joint() &&
+                                raft.configuration_index() <= raft.commit_index() &&
+                                std::find(voters.begin(), voters.end(), node) != voters.end();
+                       });
   }
   // Returns whether every group would still have a voter without `node`: either `node` is not a
   // voter, or one other node votes in all groups. A sole voter can't be removed, because it leads
   // its group, and a leaving leader makes no membership changes.
-  [[nodiscard]] bool has_successor(NodeId node) const {
-    const std::vector<NodeId> voters = membership_.roles().voters;
+  [[nodiscard]] bool has_voter_without(NodeId node) const {
+    const std::vector<NodeId> voters = membership_.desired_configuration().voters;
     return std::all_of(voters.begin(), voters.end(), [&](NodeId voter) { return voter != node; }) ||
            std::any_of(voters.begin(), voters.end(),
                        [&](NodeId voter) { return voter != node && is_voter_everywhere(voter); });
@@ -334,24 +339,26 @@ class ClusterChanges {
   // allowed to vote. A new founding member may vote only after it has applied the membership record
   // (Membership::may_vote), and only a leader can send it that record.
   [[nodiscard]] bool can_elect_without(NodeId node) const {
-    std::vector<NodeId> voters = membership_.roles().voters;
+    std::vector<NodeId> voters = membership_.desired_configuration().voters;
     if (std::erase(voters, node) == 0) return true;  // a learner has no vote
     const auto may_vote = [this](NodeId voter) {
       return voter == membership_.self().node_id ||
-             has_applied(voter, [](GroupId group, const raft::Raft& raft) -> std::optional<Index> {
-               return group == kSystemGroup ? raft.commit_index() : Index{};
-             });
+             has_applied_up_to(voter,
+                               [](GroupId group, const raft::Raft& raft) -> std::optional<Index> {
+                                 return group == kSystemGroup ? raft.commit_index() : Index{};
+                               });
     };
     const auto count = std::count_if(voters.begin(), voters.end(), may_vote);
     return static_cast<std::size_t>(count) >= raft::majority_of(voters.size());
   }
-  // Returns whether each Raft group in `replicas_` has committed a configuration without `node`.
+  // Returns whether each Raft group in `cluster_wide_replicas_` has committed a configuration without `node`.
   [[nodiscard]] bool is_removed_everywhere(NodeId node) const {
-    return std::all_of(replicas_.begin(), replicas_.end(), [&](const auto& group) {
-      const raft::Raft& raft = group.second->raft();
-      return raft.is_current() && raft.configuration_index() <= raft.commit_index() &&
-             !raft.configuration().has(node);
-    });
+    return std::all_of(
+        cluster_wide_replicas_.begin(), cluster_wide_replicas_.end(), [&](const auto& group) {
+          const raft::Raft& raft = group.second->raft();
+          return raft.is_current() && raft.configuration_index() <= raft.commit_index() &&
+                 !raft.configuration().has(node);
+        });
   }
   // Returns whether `node` will leave the cluster once its shard replicas have moved away.
   [[nodiscard]] bool is_draining(NodeId node) const {
@@ -359,34 +366,38 @@ class ClusterChanges {
   }
   // Returns whether all shard replicas have moved off `node`. Always true for a non-voter.
   [[nodiscard]] bool is_drained(NodeId node) const {
-    if (shards_.empty() || membership_.state(node) != MemberState::kActive) return true;
-    return is_draining(node) && placement_->shards_on(node).empty();
+    if (shard_replicas_.empty() || membership_.member_state(node) != MemberState::kActive)
+      return true;
+    return is_draining(node) && placement_->shards_on_node(node).empty();
   }
   [[nodiscard]] std::string in_progress_message(NodeId node) const {
     if (!is_draining(node)) return "the change is still in progress";
     std::string shards;
-    for (const GroupId id : placement_->shards_on(node)) shards += " " + std::to_string(id.value);
+    for (const GroupId id : placement_->shards_on_node(node))
+      shards += " " + std::to_string(id.value);
     return "its replicas are being moved away, which waits for shards" + shards +
            " (if most of their nodes are lost, see seshat recover --help)";
   }
   // Adds each group's commit index to its history, once per tick. The history begins with the
-  // newest sample that is at least kMaxLagMs old, if there is one.
+  // newest sample that is at least kMaxLearnerLagMs old, if there is one.
   void sample_commit_indexes() {
     const std::uint64_t now_ms = clock_.now_ms();
-    for (const auto& [id, replica] : replicas_) {
+    for (const auto& [id, replica] : cluster_wide_replicas_) {
       std::deque<CommitSample>& history = commit_history_[id];
       history.push_back({now_ms, replica->raft().commit_index()});
-      while (history.size() > 1 && history[1].at_ms + kMaxLagMs <= now_ms) history.pop_front();
+      while (history.size() > 1 && history[1].at_ms + kMaxLearnerLagMs <= now_ms)
+        history.pop_front();
     }
   }
   // Replies to the pending requests that have completed, failed or timed out.
-  void answer_pending();
+  void answer_pending_requests();
 
   Options options_;
   Membership& membership_;
-  std::map<GroupId, Replica*> replicas_;  // replicas of the groups that are on every node
-  std::map<GroupId, Replica*> shards_;    // replicas of the shards placed on selected nodes
-  // The SQL group's replica, or null; it is added to `replicas_` once the group has voters.
+  std::map<GroupId, Replica*>
+      cluster_wide_replicas_;                   // replicas of the groups that are on every node
+  std::map<GroupId, Replica*> shard_replicas_;  // replicas of the shards placed on selected nodes
+  // The SQL group's replica, or null; it is added to `cluster_wide_replicas_` once the group has voters.
   Replica* sql_replica_ = nullptr;
   Placement* placement_;
   // What this node knew about the system group when it became the leader of another group.
@@ -421,17 +432,18 @@ class ClusterChanges {
 
 // ---- Requests -----------------------------------------------------------------------------------
 
-inline void ClusterChanges::administer(const AdminRequest& request, Answer answer) {
+inline void ClusterChanges::route_admin_request(const AdminRequest& request, ReplyCallback answer) {
   if (request.action == AdminAction::kTransferLeader) {
-    return transfer(request, true, std::move(answer));
+    return transfer_leadership(request, true, std::move(answer));
   }
-  const NodeId leader = system().raft().leader();
-  if (leads_system_group() || leader == NodeId{}) return handle_admin(request, std::move(answer));
+  const NodeId leader = system_replica().raft().leader();
+  if (leads_system_group() || leader == NodeId{})
+    return handle_admin_request(request, std::move(answer));
   other_nodes_.call(leader, make_call_request(request), std::move(answer));
 }
 
-inline void ClusterChanges::handle(const CallRequest& request, Answer answer) {
-  if (request.join) return join(*request.join, std::move(answer));
+inline void ClusterChanges::handle_peer_request(const CallRequest& request, ReplyCallback answer) {
+  if (request.join) return handle_join_request(*request.join, std::move(answer));
   const std::string& cluster_id = membership_.cluster_id();
   // A request without an action only asks whether both nodes belong to the same cluster. This node
   // can't tell until its cluster has an id.
@@ -440,45 +452,48 @@ inline void ClusterChanges::handle(const CallRequest& request, Answer answer) {
     return answer({CallStatus::kWrongCluster, "the request came from another cluster"});
   }
   if (!request.admin) return answer({CallStatus::kRefused, "the request contains no action"});
-  if (membership_.state(request.from).value_or(MemberState::kRemoved) == MemberState::kRemoved) {
+  if (membership_.member_state(request.from).value_or(MemberState::kRemoved) ==
+      MemberState::kRemoved) {
     return answer({CallStatus::kRefused, "the request did not come from a member"});
   }
   if (request.admin->action == AdminAction::kTransferLeader) {
-    return transfer(*request.admin, false, std::move(answer));
+    return transfer_leadership(*request.admin, false, std::move(answer));
   }
-  handle_admin(*request.admin, std::move(answer));
+  handle_admin_request(*request.admin, std::move(answer));
 }
 
-inline void ClusterChanges::join(const JoinRequest& request, Answer answer) {
+inline void ClusterChanges::handle_join_request(const JoinRequest& request, ReplyCallback answer) {
   if (!leads_system_group()) return answer(not_leader_reply());
   const Hello& hello = request.hello;
-  CallReply verdict = membership_.answer_join(hello);
+  CallReply verdict = membership_.make_join_reply(hello);
   if (verdict.status != CallStatus::kAccepted) return answer(std::move(verdict));
-  const bool recorded = !membership_.with_new_member(hello, 0).has_value();
+  const bool recorded = !membership_.record_with_new_member(hello, 0).has_value();
   if (recorded) return answer(std::move(verdict));
   pending_joins_[hello.node_id] = hello;
-  wait_for(
+  add_pending_request(
       hello.node_id,
       [this, hello] {
-        return membership_.with_new_member(hello, 0) ? Progress::kRequested : Progress::kDone;
+        return membership_.record_with_new_member(hello, 0) ? RequestStage::kRequested
+                                                            : RequestStage::kDone;
       },
       // Check the join again before replying: another node with this id may have joined first.
       [this, hello, answer = std::move(answer)](CallReply outcome) {
         const bool recorded = outcome.status == CallStatus::kAccepted;
         if (!recorded) outcome.status = CallStatus::kNotReady;  // makes the joining node retry
-        answer(recorded ? membership_.answer_join(hello) : std::move(outcome));
+        answer(recorded ? membership_.make_join_reply(hello) : std::move(outcome));
       });
 }
 
-inline void ClusterChanges::handle_admin(const AdminRequest& request, Answer answer) {
+inline void ClusterChanges::handle_admin_request(const AdminRequest& request,
+                                                 ReplyCallback answer) {
   const NodeId node = request.node;
   if (!leads_system_group()) return answer(not_leader_reply());
   if (request.action == AdminAction::kPreferLeader)
-    return prefer_leader(request, std::move(answer));
+    return set_preferred_leader(request, std::move(answer));
   if (request.action >= AdminAction::kReshard && request.action <= AdminAction::kCancelMoves)
     return handle_move_request(request, std::move(answer));
-  if (request.action == AdminAction::kNoteBackup)
-    return note_backup(request.backup_ms, std::move(answer));
+  if (request.action == AdminAction::kRecordBackup)
+    return record_backup_time(request.backup_ms, std::move(answer));
   const bool leave = request.action == AdminAction::kLeave;
   if (!leave && request.action != AdminAction::kPromote) {
     return answer({CallStatus::kRefused, "this action can't be sent to another node"});
@@ -486,12 +501,12 @@ inline void ClusterChanges::handle_admin(const AdminRequest& request, Answer ans
   if (!leave && is_draining(node)) {
     return answer({CallStatus::kRefused, "it is leaving, and can join again when it has left"});
   }
-  if (is_done(request)) {
+  if (has_taken_effect(request)) {
     return answer(
         {CallStatus::kAccepted, leave ? "it was already removed" : "it is already a voter"});
   }
   const auto why =
-      leave ? why_not_leave(node, request.force) : why_not_promote(node, request.force);
+      leave ? why_cannot_leave(node, request.force) : why_cannot_promote(node, request.force);
   if (why) return answer({CallStatus::kRefused, *why});
   const MemberState wanted = leave ? MemberState::kLeaving : MemberState::kActive;
   RequestedState& pending =
@@ -503,20 +518,21 @@ inline void ClusterChanges::handle_admin(const AdminRequest& request, Answer ans
   }
   pending.force = pending.force || request.force;
   const auto progress = [this, node, wanted] {
-    const auto state = membership_.state(node);
+    const auto state = membership_.member_state(node);
     const bool removed = was_removed_ && node == membership_.self().node_id;
-    if (removed || state == MemberState::kRemoved) return Progress::kDone;
-    if (wanted == MemberState::kLeaving && is_draining(node)) return Progress::kRecorded;
-    if (state != wanted) return Progress::kRequested;
-    return wanted == MemberState::kActive && is_voter_everywhere(node) ? Progress::kDone
-                                                                       : Progress::kRecorded;
+    if (removed || state == MemberState::kRemoved) return RequestStage::kDone;
+    if (wanted == MemberState::kLeaving && is_draining(node)) return RequestStage::kRecorded;
+    if (state != wanted) return RequestStage::kRequested;
+    return wanted == MemberState::kActive && is_voter_everywhere(node) ? RequestStage::kDone
+                                                                       : RequestStage::kRecorded;
   };
-  wait_for(node, progress, std::move(answer));
+  add_pending_request(node, progress, std::move(answer));
 }
 
-inline std::optional<std::string> ClusterChanges::why_not_promote(NodeId node, bool force) const {
+inline std::optional<std::string> ClusterChanges::why_cannot_promote(NodeId node,
+                                                                     bool force) const {
   const std::string node_name = "node " + std::to_string(node.value);
-  const auto state = membership_.state(node);
+  const auto state = membership_.member_state(node);
   if (state == MemberState::kActive)
     return std::nullopt;  // the promotion is recorded, but not yet complete in every group
   if (state != MemberState::kJoining) return node_name + " is not a learner: it must join first";
@@ -530,27 +546,29 @@ inline std::optional<std::string> ClusterChanges::why_not_promote(NodeId node, b
   return why_no_live_majority(voters);
 }
 
-inline void ClusterChanges::note_backup(std::uint64_t at_ms, Answer answer) {
+inline void ClusterChanges::record_backup_time(std::uint64_t at_ms, ReplyCallback answer) {
   new_backup_time_ms_ = at_ms;
-  wait_for(
+  add_pending_request(
       {},
       [this] {
-        return new_backup_time_ms_ || !leads_system_group() ? Progress::kRequested
-                                                            : Progress::kDone;
+        return new_backup_time_ms_ || !leads_system_group() ? RequestStage::kRequested
+                                                            : RequestStage::kDone;
       },
       std::move(answer));
 }
 
 // Handles a request to reshard, move keys or cancel moves. Answers once the plan is recorded.
-inline void ClusterChanges::handle_move_request(const AdminRequest& request, Answer answer) {
-  if (placement_ == nullptr || !placement_->map() || !system().raft().is_current() ||
+inline void ClusterChanges::handle_move_request(const AdminRequest& request, ReplyCallback answer) {
+  if (placement_ == nullptr || !placement_->shard_map() || !system_replica().raft().is_current() ||
       move_request_) {
     return answer({CallStatus::kNotReady, "the leader is not ready for this request"});
   }
   move_request_ = request;
-  const auto verdict = [this] { return move_plans::answer_to(*placement_->map(), *move_request_); };
-  wait_for(
-      {}, [verdict] { return verdict() ? Progress::kDone : Progress::kRequested; },
+  const auto verdict = [this] {
+    return move_plans::reply_for_move_request(*placement_->shard_map(), *move_request_);
+  };
+  add_pending_request(
+      {}, [verdict] { return verdict() ? RequestStage::kDone : RequestStage::kRequested; },
       [this, verdict, answer = std::move(answer)](const CallReply& fallback) {
         const CallReply reply = verdict().value_or(fallback);
         move_request_.reset();
@@ -560,75 +578,80 @@ inline void ClusterChanges::handle_move_request(const AdminRequest& request, Ans
 
 // Records a new preferred leader for a shard, and answers once that node leads. The current leader
 // transfers leadership when it sees the preference (cluster/preferred_leaders.hpp).
-inline void ClusterChanges::prefer_leader(const AdminRequest& request, Answer answer) {
+inline void ClusterChanges::set_preferred_leader(const AdminRequest& request,
+                                                 ReplyCallback answer) {
   const NodeId node = request.node;
   const GroupId shard = request.shard;
-  if (shard == kFirstDataGroup && !shards_.empty())
+  if (shard == kFirstDataGroup && !shard_replicas_.empty())
     return answer({CallStatus::kRefused, "shard 1 is on all nodes: leave out --shard"});
-  if (!shards_.contains(shard) ||
-      (placement_->map() && !key_owning_groups(*placement_->map()).contains(shard))) {
-    return answer({CallStatus::kRefused, shards_.empty()
+  if (!shard_replicas_.contains(shard) ||
+      (placement_->shard_map() && !key_owning_groups(*placement_->shard_map()).contains(shard))) {
+    return answer({CallStatus::kRefused, shard_replicas_.empty()
                                              ? "this cluster has one shard, so do not name it"
                                              : "there is no shard " + std::to_string(shard.value) +
                                                    "; seshat shards lists them"});
   }
-  if (!placement_->map()) {
+  if (!placement_->shard_map()) {
     return answer({CallStatus::kNotReady, "the cluster is still being founded"});
   }
   if (const auto why = why_cannot_lead(node)) return answer({CallStatus::kRefused, *why});
-  if (std::ranges::count(placement_->map_entry(shard)->replicas, node) == 0) {
+  if (std::ranges::count(placement_->shard_map_entry(shard)->replicas, node) == 0) {
     return answer({CallStatus::kRefused, "node " + std::to_string(node.value) +
                                              " has no replica of this shard; see seshat shards"});
   }
   if (placement_->leader(shard) == NodeId{}) {
     return answer({CallStatus::kNotReady, "this shard has no leader now; see seshat shards"});
   }
-  if (!placement_->has_room(node)) {
+  if (!placement_->has_disk_space(node)) {
     return answer(
         {CallStatus::kRefused, "node " + std::to_string(node.value) +
                                    " has less than limits.min_free_disk_mb of disk space"});
   }
-  if (placement_->leader_by_priority(*shards_.at(shard), node) != node)
+  if (placement_->leader_by_priority(*shard_replicas_.at(shard), node) != node)
     return answer({CallStatus::kRefused, "another replica has a higher node.leader_priority"});
-  requested_leaders_[shard] = {node, placement_->map()->epoch};
+  requested_leaders_[shard] = {node, placement_->shard_map()->epoch};
   const auto progress = [this, node, shard] {
-    if (placement_->map_entry(shard)->preferred_leader != node) return Progress::kRequested;
-    return placement_->leader(shard) == node ? Progress::kDone : Progress::kTransferring;
+    if (placement_->shard_map_entry(shard)->preferred_leader != node)
+      return RequestStage::kRequested;
+    return placement_->leader(shard) == node ? RequestStage::kDone : RequestStage::kTransferring;
   };
-  wait_for(node, progress, std::move(answer));
+  add_pending_request(node, progress, std::move(answer));
 }
 
-// Transfers the leadership of the groups in `replicas_` to `request.node`. Asks each group's leader
+// Transfers the leadership of the groups in `cluster_wide_replicas_` to `request.node`. Asks each group's leader
 // once per term, and waits for groups without a leader. If `everywhere` is false, only the groups
 // that this node leads are transferred.
 //
 // Two requests with different targets could move the leadership back and forth until they time out.
 // So a request stops trying in a group once the target has led it, or after kMaxTransferAttempts attempts.
-inline void ClusterChanges::transfer(const AdminRequest& request, bool everywhere, Answer answer) {
+inline void ClusterChanges::transfer_leadership(const AdminRequest& request, bool everywhere,
+                                                ReplyCallback answer) {
   const NodeId to = request.node;
   if (!membership_.record()) {
     return answer({CallStatus::kNotReady, "the cluster is still being founded"});
   }
   if (const auto why = why_cannot_lead(to)) return answer({CallStatus::kRefused, *why});
-  if (everywhere && sql_replica_ != nullptr && !sql_replica_->can_take_over(to)) {
+  if (everywhere && sql_replica_ != nullptr && !sql_replica_->can_become_leader(to)) {
     return answer({CallStatus::kNotReady,
                    "node " + std::to_string(to.value) +
                        " has no current copy of the SQL database; see seshat sql status"});
   }
-  const auto transfers = std::make_shared<std::map<GroupId, Transfer>>();
+  const auto transfers = std::make_shared<std::map<GroupId, LeadershipTransfer>>();
   const auto progress = [this, to, everywhere, transfers] {
     bool is_done = true;
-    for (const auto& [id, replica] : replicas_) {
-      const Progress group_progress = transfer_group(*replica, to, everywhere, (*transfers)[id]);
-      if (group_progress == Progress::kGivenUp) return group_progress;
-      is_done = is_done && group_progress == Progress::kDone;
+    for (const auto& [id, replica] : cluster_wide_replicas_) {
+      const RequestStage group_progress =
+          advance_group_transfer(*replica, to, everywhere, (*transfers)[id]);
+      if (group_progress == RequestStage::kGivenUp) return group_progress;
+      is_done = is_done && group_progress == RequestStage::kDone;
     }
-    return is_done ? Progress::kDone : Progress::kTransferring;
+    return is_done ? RequestStage::kDone : RequestStage::kTransferring;
   };
   progress();
-  wait_for(to, progress, [this, answer = std::move(answer)](CallReply reply) {
-    if (reply.status == CallStatus::kAccepted && !shards_.empty() &&
-        !(placement_->map() && key_owning_groups(*placement_->map()).contains(kFirstDataGroup))) {
+  add_pending_request(to, progress, [this, answer = std::move(answer)](CallReply reply) {
+    if (reply.status == CallStatus::kAccepted && !shard_replicas_.empty() &&
+        !(placement_->shard_map() &&
+          key_owning_groups(*placement_->shard_map()).contains(kFirstDataGroup))) {
       reply.reason =
           "the node now leads groups 0 and 1, which have no keys; for a shard, add --shard";
     }
@@ -636,52 +659,53 @@ inline void ClusterChanges::transfer(const AdminRequest& request, bool everywher
   });
 }
 
-inline ClusterChanges::Progress ClusterChanges::transfer_group(Replica& replica, NodeId to,
-                                                               bool everywhere,
-                                                               Transfer& transfer) {
+inline ClusterChanges::RequestStage ClusterChanges::advance_group_transfer(
+    Replica& replica, NodeId to, bool everywhere, LeadershipTransfer& transfer) {
   const raft::Raft& raft = replica.raft();
   const bool leads = raft.is_leader();
   transfer.target_has_led = transfer.target_has_led || raft.leader() == to;
-  if (transfer.target_has_led || (!leads && !everywhere)) return Progress::kDone;
-  if (raft.leader() == NodeId{} || replica.is_transferring()) return Progress::kTransferring;
+  if (transfer.target_has_led || (!leads && !everywhere)) return RequestStage::kDone;
+  if (raft.leader() == NodeId{} || replica.is_transferring_leadership())
+    return RequestStage::kTransferring;
   if (transfer.requested_in_term == raft.current_term()) {
     // If this node still leads, the transfer has timed out.
-    return leads ? Progress::kGivenUp : Progress::kTransferring;
+    return leads ? RequestStage::kGivenUp : RequestStage::kTransferring;
   }
   transfer.requested_in_term = raft.current_term();
-  if (++transfer.attempts > kMaxTransferAttempts) return Progress::kGivenUp;
+  if (++transfer.attempts > kMaxTransferAttempts) return RequestStage::kGivenUp;
   if (leads) {
-    replica.request_transfer(to);
+    replica.request_leadership_transfer(to);
   } else {
-    request_transfer(raft.leader(), to);
+    send_transfer_request(raft.leader(), to);
   }
-  return Progress::kTransferring;
+  return RequestStage::kTransferring;
 }
 
 // ---- Execution ----------------------------------------------------------------------------------
 
 inline void ClusterChanges::tick() {
   if (sql_replica_ != nullptr && !sql_replica_->raft().configuration().voters.empty())
-    replicas_[sql_replica_->group()] = sql_replica_;
+    cluster_wide_replicas_[sql_replica_->group()] = sql_replica_;
   sample_commit_indexes();
-  for (const auto& [id, replica] : replicas_) {
-    if (replica->raft().is_leader()) reconcile(id, *replica);
+  for (const auto& [id, replica] : cluster_wide_replicas_) {
+    if (replica->raft().is_leader()) reconcile_configuration(id, *replica);
   }
-  for (const auto& [id, replica] : shards_) {
-    if (replica->raft().is_leader()) reconcile(id, *replica);
+  for (const auto& [id, replica] : shard_replicas_) {
+    if (replica->raft().is_leader()) reconcile_configuration(id, *replica);
   }
   if (leads_system_group()) replace_leaving_leaders();
-  if (leads_system_group() && placement_ != nullptr && placement_->map()) {
+  if (leads_system_group() && placement_ != nullptr && placement_->shard_map()) {
     // Resume the node removals that an earlier leader began.
-    for (const NodeId node : placement_->map()->leaving) {
-      if (membership_.state(node) != MemberState::kActive) continue;
+    for (const NodeId node : placement_->shard_map()->leaving) {
+      if (membership_.member_state(node) != MemberState::kActive) continue;
       requested_states_.try_emplace(node, RequestedState{MemberState::kLeaving});
     }
   }
-  answer_pending();
+  answer_pending_requests();
 }
 
-inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_t time_ms) {
+inline std::optional<ClusterMembership> ClusterChanges::next_membership_record(
+    std::uint64_t time_ms) {
   if (!membership_.record()) return std::nullopt;
   if (new_backup_time_ms_ == membership_.record()->last_backup_ms) new_backup_time_ms_.reset();
   if (new_backup_time_ms_) {
@@ -692,35 +716,35 @@ inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_
   }
   while (!pending_joins_.empty()) {
     const Hello hello = pending_joins_.begin()->second;
-    const bool still_accepted = membership_.answer_join(hello).status == CallStatus::kAccepted;
-    auto next = still_accepted ? membership_.with_new_member(hello, time_ms) : std::nullopt;
+    const bool still_accepted = membership_.make_join_reply(hello).status == CallStatus::kAccepted;
+    auto next = still_accepted ? membership_.record_with_new_member(hello, time_ms) : std::nullopt;
     if (next) return next;
     pending_joins_.erase(pending_joins_.begin());
   }
   for (auto request = requested_states_.begin(); request != requested_states_.end();) {
     const NodeId node = request->first;
     const MemberState wanted = request->second.state;
-    const auto current_state = membership_.state(node);
+    const auto current_state = membership_.member_state(node);
     // Check the request again: an earlier leader's entries may have changed the membership since.
-    const bool is_last = membership_.roles().voters == std::vector<NodeId>{node};
+    const bool is_last = membership_.desired_configuration().voters == std::vector<NodeId>{node};
     const bool possible = current_state && *current_state != MemberState::kRemoved &&
                           *current_state != wanted && !(wanted == MemberState::kLeaving && is_last);
     // A request that is not ready is retried in the next tick. FORCE can promote a lagging node,
     // but only after the node has applied the current configurations.
     const bool ready =
         possible && (wanted != MemberState::kActive || has_applied_configs(node)) &&
-        (wanted != MemberState::kLeaving || (has_successor(node) && is_drained(node) &&
+        (wanted != MemberState::kLeaving || (has_voter_without(node) && is_drained(node) &&
                                              (request->second.force || can_elect_without(node))));
-    if (ready) return membership_.with_state(node, wanted, time_ms);
+    if (ready) return membership_.record_with_member_state(node, wanted, time_ms);
     request = possible ? std::next(request) : requested_states_.erase(request);
   }
   for (const auto& [node, info] : membership_.record()->members) {
     const bool promote = info.state == MemberState::kJoining && options_.auto_promote;
     if (promote && has_caught_up(node)) {
-      return membership_.with_state(node, MemberState::kActive, time_ms);
+      return membership_.record_with_member_state(node, MemberState::kActive, time_ms);
     }
     if (info.state == MemberState::kLeaving && is_removed_everywhere(node)) {
-      return membership_.with_state(node, MemberState::kRemoved, time_ms);
+      return membership_.record_with_member_state(node, MemberState::kRemoved, time_ms);
     }
   }
   return std::nullopt;
@@ -728,7 +752,7 @@ inline std::optional<ClusterMembership> ClusterChanges::next_record(std::uint64_
 
 // Changes the Raft configuration of a group that this node leads to match the membership record or
 // the shard map. Changes no members while this node's membership record may be stale.
-inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
+inline void ClusterChanges::reconcile_configuration(GroupId group, Replica& replica) {
   if (!membership_.has_seen_all_founders() && !replica.is_placed()) return;
   const raft::Raft& raft = replica.raft();
   if (raft.configuration_index() == Index{}) {
@@ -739,15 +763,16 @@ inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
   }
   // A leaving node first transfers its leadership, because it will not receive later changes of the
   // system group.
-  const bool is_leaving = membership_.state(membership_.self().node_id) == MemberState::kLeaving;
+  const bool is_leaving =
+      membership_.member_state(membership_.self().node_id) == MemberState::kLeaving;
   if (is_leaving) return transfer_to_remaining_voter(replica);
-  const raft::Raft& system_raft = system().raft();
+  const raft::Raft& system_raft = system_replica().raft();
   const bool up_to_date =
       system_raft.is_current() && system_raft.last_applied() == system_raft.commit_index();
   if (!has_heard_from_system_leader(group, raft)) return;
   if (up_to_date && replica.is_placed()) return placement_->reconcile_members(replica);
-  if (!up_to_date || (group != kSystemGroup && !system_matches_record())) return;
-  raft::Configuration roles = membership_.roles();
+  if (!up_to_date || (group != kSystemGroup && !is_system_group_reconciled())) return;
+  raft::Configuration roles = membership_.desired_configuration();
   if (roles.voters.empty()) return;
   (void)replica.change_members(std::move(roles.voters), std::move(roles.learners));
 }
@@ -755,21 +780,22 @@ inline void ClusterChanges::reconcile(GroupId group, Replica& replica) {
 // Returns whether `node` has applied each group's log up to the index that `index_of` returns. The
 // answer is based on the status that `node` reports once a second.
 template <class IndexOf>
-bool ClusterChanges::has_applied(NodeId node, IndexOf index_of) const {
+bool ClusterChanges::has_applied_up_to(NodeId node, IndexOf index_of) const {
   const auto status = other_nodes_.fresh_status(node);
   if (!status) return false;
-  return std::all_of(replicas_.begin(), replicas_.end(), [&](const auto& entry) {
-    const auto& [id, replica] = entry;
-    const std::optional<Index> index = index_of(id, replica->raft());
-    return index && std::any_of(status->groups.begin(), status->groups.end(),
-                                [&, group_id = id](const GroupStatus& group) {
-                                  return group.group == group_id && !group.restoring &&
-                                         group.applied_index >= *index;
-                                });
-  });
+  return std::all_of(
+      cluster_wide_replicas_.begin(), cluster_wide_replicas_.end(), [&](const auto& entry) {
+        const auto& [id, replica] = entry;
+        const std::optional<Index> index = index_of(id, replica->raft());
+        return index && std::any_of(status->groups.begin(), status->groups.end(),
+                                    [&, group_id = id](const GroupStatus& group) {
+                                      return group.group == group_id && !group.restoring &&
+                                             group.applied_index >= *index;
+                                    });
+      });
 }
 
-inline void ClusterChanges::answer_pending() {
+inline void ClusterChanges::answer_pending_requests() {
   const std::uint64_t now_ms = clock_.now_ms();
   if (!leads_system_group()) {
     pending_joins_.clear();
@@ -778,28 +804,28 @@ inline void ClusterChanges::answer_pending() {
     new_backup_time_ms_.reset();
   }
   std::erase_if(requested_leaders_, [this](const auto& wanted) {
-    const GroupInfo& shard = *placement_->map_entry(wanted.first);
+    const GroupInfo& shard = *placement_->shard_map_entry(wanted.first);
     const auto [node, epoch] = wanted.second;
     return (shard.preferred_leader == node && shard.preferred_in > epoch) ||
            std::ranges::count(shard.replicas, node) == 0;
   });
   std::deque<PendingRequest> still_waiting;
   for (PendingRequest& waiting : std::exchange(pending_requests_, {})) {
-    Progress progress = waiting.progress();
+    RequestStage progress = waiting.progress();
     const bool timed_out = now_ms >= waiting.deadline_ms;
-    if (progress == Progress::kTransferring && timed_out) progress = Progress::kGivenUp;
-    if (progress == Progress::kDone) {
+    if (progress == RequestStage::kTransferring && timed_out) progress = RequestStage::kGivenUp;
+    if (progress == RequestStage::kDone) {
       waiting.answer({CallStatus::kAccepted});
-    } else if (progress == Progress::kGivenUp) {
+    } else if (progress == RequestStage::kGivenUp) {
       waiting.answer(
           {CallStatus::kInProgress,
            std::string(
                "it did not become leader in time: check that it is running and has caught up (") +
                (sql_replica_ != nullptr ? "seshat sql status" : "seshat status") +
                "), and that no other transfer is under way"});
-    } else if (progress == Progress::kRequested && !leads_system_group()) {
+    } else if (progress == RequestStage::kRequested && !leads_system_group()) {
       waiting.answer({CallStatus::kInProgress, "the leader has changed: try again"});
-    } else if (timed_out && progress == Progress::kRequested) {
+    } else if (timed_out && progress == RequestStage::kRequested) {
       forget_requests(waiting.target_node);
       waiting.answer(
           {CallStatus::kInProgress, "no majority has accepted the change yet: try again"});

@@ -85,7 +85,7 @@ class EventSink {
  public:
   // Returns whether the sink wants an event of this kind now. It is called before the line is
   // formatted, so that a busy node does not format lines that would be dropped.
-  [[nodiscard]] virtual bool wants(EventKind /*kind*/) { return true; }
+  [[nodiscard]] virtual bool wants_event(EventKind /*kind*/) { return true; }
   // Receives one event as a JSON object without a line break. `line` is valid only during the call.
   virtual void write(EventKind kind, std::string_view line) = 0;
 
@@ -105,7 +105,7 @@ class EventLine {
  public:
   EventLine(std::uint64_t time_us, const EventContext& place, EventKind kind) {
     text_ = R"({"time":)";
-    append_ms(time_us);
+    append_us_as_ms(time_us);
     if (place.node != NodeId{}) add("node", place.node);
     if (place.group) add("group", *place.group);
     if (place.group) add("term", place.term);
@@ -113,7 +113,7 @@ class EventLine {
   }
 
   EventLine& add(std::string_view name, std::string_view value) {
-    append_name(name);
+    append_field_name(name);
     append_quoted(text_, value);
     return *this;
   }
@@ -136,14 +136,14 @@ class EventLine {
   }
   // Adds a field whose value is already formatted as JSON.
   EventLine& add_json(std::string_view name, std::string_view json) {
-    append_name(name);
+    append_field_name(name);
     text_ += json;
     return *this;
   }
   // Adds a field with a time, converted to milliseconds.
   EventLine& add_time(std::string_view name, std::uint64_t time_us) {
-    append_name(name);
-    append_ms(time_us);
+    append_field_name(name);
+    append_us_as_ms(time_us);
     return *this;
   }
 
@@ -156,13 +156,13 @@ class EventLine {
   }
 
  private:
-  void append_name(std::string_view name) {
+  void append_field_name(std::string_view name) {
     text_ += ",\"";
     text_ += name;
     text_ += "\":";
   }
   // Appends `us` as milliseconds, with up to three decimals and no trailing zeros.
-  void append_ms(std::uint64_t us) {
+  void append_us_as_ms(std::uint64_t us) {
     text_ += std::to_string(us / 1000);
     std::string decimals = std::to_string(1000 + us % 1000);
     decimals[0] = '.';

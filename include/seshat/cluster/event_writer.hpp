@@ -89,11 +89,11 @@ namespace seshat {
 class EventWriter final : public RaftListener {
  public:
   // One moment, as read from two clocks.
-  struct Time {
+  struct ClockReadings {
     std::uint64_t us = 0;       // the timestamp for events
     std::uint64_t raft_ms = 0;  // the time on the Raft core's clock
   };
-  using Clock = std::function<Time()>;
+  using Clock = std::function<ClockReadings()>;
 
   EventWriter(NodeId node, Clock clock, EventSink& sink)
       : node_(node), clock_(std::move(clock)), sink_(sink) {
@@ -112,13 +112,13 @@ class EventWriter final : public RaftListener {
     write_full_state(kind, groups_[group], raft);
   }
   // Sets the client request number that is included in later "appended" events. 0 means none.
-  void set_client_request(std::uint64_t number) { client_request_number_ = number; }
+  void set_client_request_number(std::uint64_t number) { client_request_number_ = number; }
 
   // ---- RaftListener
   void on_step(GroupId group, const raft::Raft& raft) override;
   void on_received(GroupId group, const raft::Message& message) override;
   void on_sending(GroupId group, raft::Message& message) override {
-    if (!groups_.contains(group) || !sink_.wants(EventKind::kSent)) return;
+    if (!groups_.contains(group) || !sink_.wants_event(EventKind::kSent)) return;
     now_ = clock_();
     report_message(EventKind::kSent, group, message);
   }
@@ -181,10 +181,10 @@ class EventWriter final : public RaftListener {
   };
 
   // Starts an event line with the current time, this node, and the group's id and term.
-  [[nodiscard]] EventLine line(EventKind kind, const ReportedGroup& reported) const {
+  [[nodiscard]] EventLine begin_line(EventKind kind, const ReportedGroup& reported) const {
     return {now_.us, {node_, reported.id, reported.term}, kind};
   }
-  void write(EventKind kind, EventLine& line, std::string_view paper_section = {}) {
+  void write_line(EventKind kind, EventLine& line, std::string_view paper_section = {}) {
     sink_.write(kind, line.finish(paper_section));
   }
   void write_full_state(EventKind kind, ReportedGroup& reported, const raft::Raft& raft);
@@ -213,32 +213,32 @@ class EventWriter final : public RaftListener {
     if (!reported.vote) return;
     const VoteDecision vote = *std::exchange(reported.vote, std::nullopt);
     const EventKind kind = vote.refusal ? EventKind::kVoteRefused : EventKind::kVoteGiven;
-    EventLine line = this->line(kind, reported);
+    EventLine line = this->begin_line(kind, reported);
     line.add("to", vote.candidate).add("pre", vote.pre_vote);
     if (vote.refusal) line.add("why", *vote.refusal);
-    write(kind, line, vote.pre_vote ? "thesis 9.6" : "5.2");
+    write_line(kind, line, vote.pre_vote ? "thesis 9.6" : "5.2");
   }
   // Writes events for the changes to the Raft log since the last report.
-  void report_log(ReportedGroup& reported, const raft::Raft& raft);
+  void report_log_changes(ReportedGroup& reported, const raft::Raft& raft);
   // Reports that the log entries after `last_index` were removed.
   void report_truncation(ReportedGroup& reported, Index last_index) {
     reported.last_index = last_index;
     reported.durable_index = std::min(reported.durable_index, last_index);
     while (!reported.log.empty() && reported.log.back().first > last_index) reported.log.pop_back();
-    EventLine line = this->line(EventKind::kTruncated, reported);
-    write(EventKind::kTruncated, line.add("from", last_index + 1), "5.3");
+    EventLine line = this->begin_line(EventKind::kTruncated, reported);
+    write_line(EventKind::kTruncated, line.add("from", last_index + 1), "5.3");
   }
   void report_appended_entries(ReportedGroup& reported, const raft::Log& log);
   void report_members(ReportedGroup& reported, const raft::Raft& raft);
   // Writes a "durable", "committed" or "applied" event if `current_index` is above
   // `reported_index`, and then advances `reported_index`.
-  void report_index(EventKind kind, ReportedGroup& reported, Index& reported_index,
-                    Index current_index) {
+  void report_index_advance(EventKind kind, ReportedGroup& reported, Index& reported_index,
+                            Index current_index) {
     if (current_index <= reported_index) return;
-    if (!sink_.wants(kind)) return;
+    if (!sink_.wants_event(kind)) return;
     reported_index = current_index;
-    EventLine line = this->line(kind, reported);
-    write(kind, line.add("last", reported_index), kind == EventKind::kDurable ? "" : "5.3");
+    EventLine line = this->begin_line(kind, reported);
+    write_line(kind, line.add("last", reported_index), kind == EventKind::kDurable ? "" : "5.3");
   }
   // Writes events for the followers' replication progress and snapshot transfers.
   void report_peers(ReportedGroup& reported, const raft::Raft& raft);
@@ -252,9 +252,9 @@ class EventWriter final : public RaftListener {
     // next_index past the snapshot.
     const bool has_failed = needed && peer.next_index == peer.match_index + 1;
     if (needed && !has_failed) return;  // the peer reports a successful installation itself
-    EventLine line = this->line(EventKind::kSnapshot, reported);
+    EventLine line = this->begin_line(EventKind::kSnapshot, reported);
     line.add("what", needed ? "failed" : "sending").add("to", peer.id);
-    write(EventKind::kSnapshot, line, "7");
+    write_line(EventKind::kSnapshot, line, "7");
   }
   // Writes an event if the end time of the leader's lease has changed.
   void report_lease(ReportedGroup& reported, const raft::Raft& raft) {
@@ -262,15 +262,15 @@ class EventWriter final : public RaftListener {
     const bool has_ended = until_ms <= now_.raft_ms;
     const bool had_ended = reported.lease_until_ms <= now_.raft_ms;
     if (until_ms == reported.lease_until_ms || (has_ended && had_ended)) return;
-    if (!sink_.wants(EventKind::kLease)) return;
+    if (!sink_.wants_event(EventKind::kLease)) return;
     reported.lease_until_ms = until_ms;
-    EventLine line = this->line(EventKind::kLease, reported);
+    EventLine line = this->begin_line(EventKind::kLease, reported);
     line.add_time("until", has_ended ? 0 : now_.us + (until_ms - now_.raft_ms) * 1000);
-    write(EventKind::kLease, line, "thesis 6.4");
+    write_line(EventKind::kLease, line, "thesis 6.4");
   }
   // Writes an event if the election timer has restarted. While the timeout is unchanged, writes at
   // most one event per kTimerEventIntervalUs.
-  void report_timer(ReportedGroup& reported, const raft::Raft& raft) {
+  void report_election_timer(ReportedGroup& reported, const raft::Raft& raft) {
     const std::uint64_t election_timeout_ms = raft.election_timeout_ms();
     const std::uint64_t election_elapsed_ms = raft.election_elapsed_ms(now_.raft_ms);
     const bool is_new = election_timeout_ms != reported.election_timeout_ms;
@@ -279,19 +279,19 @@ class EventWriter final : public RaftListener {
     reported.election_timeout_ms = election_timeout_ms;
     reported.election_elapsed_ms = election_elapsed_ms;
     const bool is_due = is_new || now_.us >= reported.timer_reported_at_us + kTimerEventIntervalUs;
-    if (!reported.has_unreported_timer_restart || !is_due || !sink_.wants(EventKind::kTimer))
+    if (!reported.has_unreported_timer_restart || !is_due || !sink_.wants_event(EventKind::kTimer))
       return;
     reported.has_unreported_timer_restart = false;
     reported.timer_reported_at_us = now_.us;
-    EventLine line = this->line(EventKind::kTimer, reported);
-    write(EventKind::kTimer,
-          line.add("timeout", election_timeout_ms).add("elapsed", election_elapsed_ms), "5.2");
+    EventLine line = this->begin_line(EventKind::kTimer, reported);
+    write_line(EventKind::kTimer,
+               line.add("timeout", election_timeout_ms).add("elapsed", election_elapsed_ms), "5.2");
   }
 
   NodeId node_;
   Clock clock_;
   EventSink& sink_;
-  Time now_;  // the timestamp for the events that are being written
+  ClockReadings now_;  // the timestamp for the events that are being written
   std::map<GroupId, ReportedGroup> groups_;
   std::uint64_t client_request_number_ = 0;
 };
@@ -369,10 +369,10 @@ inline std::string message_id(GroupId group, const raft::Message& message) {
   EventLine line(0, {message.from, group, message.term}, EventKind::kSent);
   line.add("to", message.to).add("message", message_name(message));
   std::visit(event_detail::AddMessageFields{line}, message.body);
-  constexpr std::string_view kDigits = "0123456789abcdefghijklmnopqrstuv";
+  constexpr std::string_view kBase32Digits = "0123456789abcdefghijklmnopqrstuv";
   std::string id;
   for (std::uint64_t rest = fnv1a(line.finish()); id.size() < 8; rest >>= 5)
-    id += kDigits[rest % 32];
+    id += kBase32Digits[rest % 32];
   return id;
 }
 
@@ -381,7 +381,7 @@ inline void EventWriter::on_received(GroupId group, const raft::Message& message
   if (found == groups_.end()) return;
   ReportedGroup& reported = found->second;
   now_ = clock_();
-  if (sink_.wants(EventKind::kReceived)) report_message(EventKind::kReceived, group, message);
+  if (sink_.wants_event(EventKind::kReceived)) report_message(EventKind::kReceived, group, message);
   reported.message = &message;
   const auto* request = std::get_if<raft::RequestVote>(&message.body);
   if (request == nullptr) return;
@@ -391,12 +391,12 @@ inline void EventWriter::on_received(GroupId group, const raft::Message& message
 
 inline void EventWriter::report_message(EventKind kind, GroupId group,
                                         const raft::Message& message) {
-  EventLine line = this->line(kind, groups_.at(group));
+  EventLine line = this->begin_line(kind, groups_.at(group));
   line.add("id", message_id(group, message));
   if (kind == EventKind::kSent) line.add("to", message.to);
   if (kind == EventKind::kReceived) line.add("from", message.from);
   line.add("message", message_name(message));
-  write(kind, line, std::visit(event_detail::AddMessageFields{line}, message.body));
+  write_line(kind, line, std::visit(event_detail::AddMessageFields{line}, message.body));
 }
 
 // ---- The whole state ----------------------------------------------------------------------------
@@ -423,7 +423,7 @@ namespace event_detail {
 
 inline constexpr const char* kLostConnectionReason = "the connection to the leader broke";
 
-inline std::string json_list(const std::vector<NodeId>& nodes) {
+inline std::string node_ids_json(const std::vector<NodeId>& nodes) {
   std::string list = "[";
   for (const NodeId node : nodes) {
     if (list.size() > 1) list += ',';
@@ -434,13 +434,13 @@ inline std::string json_list(const std::vector<NodeId>& nodes) {
 
 inline std::string members_json(Index index, const raft::Configuration& members) {
   return R"({"index":)" + std::to_string(index.value) + R"(,"voters":)" +
-         json_list(members.voters) + R"(,"outgoing":)" + json_list(members.outgoing) +
-         R"(,"learners":)" + json_list(members.learners) + "}";
+         node_ids_json(members.voters) + R"(,"outgoing":)" + node_ids_json(members.outgoing) +
+         R"(,"learners":)" + node_ids_json(members.learners) + "}";
 }
 
 // Formats `list` as JSON such as [[1,2],[3,4]]. `numbers_of` returns the row for each element.
 template <class List, class NumbersOf>
-std::string json_table(const List& list, NumbersOf numbers_of) {
+std::string number_rows_json(const List& list, NumbersOf numbers_of) {
   std::string table = "[";
   for (const auto& element : list) {
     if (table.size() > 1) table += ',';
@@ -458,12 +458,12 @@ std::string json_table(const List& list, NumbersOf numbers_of) {
 // Formats each peer's id, next index and match index as JSON.
 template <class Peers>
 std::string progress_json(const Peers& peers) {
-  return json_table(peers, [](const auto& peer) {
+  return number_rows_json(peers, [](const auto& peer) {
     return std::array{peer.id.value, peer.next_index.value, peer.match_index.value};
   });
 }
 
-inline EventKind kind_of(raft::Role role) {
+inline EventKind event_kind_of(raft::Role role) {
   switch (role) {
     case raft::Role::kFollower:
       return EventKind::kFollower;
@@ -477,7 +477,7 @@ inline EventKind kind_of(raft::Role role) {
   return EventKind::kLeader;
 }
 
-inline std::string_view name_of(raft::EntryType type) {
+inline std::string_view entry_type_name(raft::EntryType type) {
   if (type == raft::EntryType::kNormal) return "normal";
   return type == raft::EntryType::kConfigChange ? "members" : "no-op";
 }
@@ -488,10 +488,11 @@ inline void EventWriter::write_full_state(EventKind kind, ReportedGroup& reporte
                                           const raft::Raft& raft) {
   now_ = clock_();
   copy_state(reported, raft);
-  EventLine line = this->line(kind, reported);
-  line.add("role", event_name(event_detail::kind_of(reported.role))).add("leader", reported.leader);
+  EventLine line = this->begin_line(kind, reported);
+  line.add("role", event_name(event_detail::event_kind_of(reported.role)))
+      .add("leader", reported.leader);
   line.add("vote", raft.voted_for());
-  line.add_json("log", event_detail::json_table(reported.log, [](const TermRun& run) {
+  line.add_json("log", event_detail::number_rows_json(reported.log, [](const TermRun& run) {
                   return std::array{run.first.value, run.term.value};
                 }));
   line.add("last", reported.last_index)
@@ -501,9 +502,9 @@ inline void EventWriter::write_full_state(EventKind kind, ReportedGroup& reporte
   line.add_json("members",
                 event_detail::members_json(reported.configuration_index, reported.members));
   line.add_json("progress", event_detail::progress_json(reported.progress));
-  write(kind, line);
+  write_line(kind, line);
   report_lease(reported, raft);
-  report_timer(reported, raft);
+  report_election_timer(reported, raft);
 }
 
 // Copies the state of `raft` into `reported`. Resets the reported lease and election timeout, so
@@ -536,23 +537,23 @@ inline void EventWriter::on_step(GroupId group, const raft::Raft& raft) {
   now_ = clock_();
   reported.raft = &raft;
   if (std::exchange(reported.is_installing, raft.is_installing()) && !raft.is_installing()) {
-    EventLine line = this->line(EventKind::kSnapshot, reported);
-    write(EventKind::kSnapshot, line.add("what", "installed").add("last", raft.last_applied()),
-          "7");
+    EventLine line = this->begin_line(EventKind::kSnapshot, reported);
+    write_line(EventKind::kSnapshot, line.add("what", "installed").add("last", raft.last_applied()),
+               "7");
     write_full_state(EventKind::kState, reported, raft);
     reported.message = nullptr;
     return;
   }
   report_role(reported, raft);
   report_vote(reported);
-  report_log(reported, raft);
+  report_log_changes(reported, raft);
   report_members(reported, raft);
-  report_index(EventKind::kDurable, reported, reported.durable_index, raft.durable_index());
-  report_index(EventKind::kCommitted, reported, reported.commit_index, raft.commit_index());
-  report_index(EventKind::kApplied, reported, reported.applied_index, raft.last_applied());
+  report_index_advance(EventKind::kDurable, reported, reported.durable_index, raft.durable_index());
+  report_index_advance(EventKind::kCommitted, reported, reported.commit_index, raft.commit_index());
+  report_index_advance(EventKind::kApplied, reported, reported.applied_index, raft.last_applied());
   report_peers(reported, raft);
   report_lease(reported, raft);
-  report_timer(reported, raft);
+  report_election_timer(reported, raft);
   reported.message = nullptr;
 }
 
@@ -567,10 +568,10 @@ inline void EventWriter::report_role(ReportedGroup& reported, const raft::Raft& 
   reported.role = raft.role();
   reported.term = raft.current_term();
   reported.leader = raft.leader();
-  const EventKind kind = event_detail::kind_of(reported.role);
-  EventLine line = this->line(kind, reported);
+  const EventKind kind = event_detail::event_kind_of(reported.role);
+  EventLine line = this->begin_line(kind, reported);
   if (kind == EventKind::kFollower) line.add("leader", reported.leader);
-  write(kind, line.add("why", reason.text), reason.paper_section);
+  write_line(kind, line.add("why", reason.text), reason.paper_section);
 }
 
 inline EventWriter::RoleChangeReason EventWriter::why_role_changed(const ReportedGroup& reported,
@@ -622,15 +623,15 @@ inline EventWriter::RoleChangeReason EventWriter::why_became_follower(
 
 // Writes events for compacted, truncated and appended entries. To find a truncation, it compares
 // terms: logs that agree on the term of an entry agree on all entries before it (§5.3).
-inline void EventWriter::report_log(ReportedGroup& reported, const raft::Raft& raft) {
+inline void EventWriter::report_log_changes(ReportedGroup& reported, const raft::Raft& raft) {
   const raft::Log& log = raft.log();
   if (raft.first_index() > reported.first_index_on_disk) {
     reported.first_index_on_disk = raft.first_index();
     while (reported.log.size() > 1 && reported.log[1].first <= reported.first_index_on_disk) {
       reported.log.erase(reported.log.begin());
     }
-    EventLine line = this->line(EventKind::kCompacted, reported);
-    write(EventKind::kCompacted, line.add("first", reported.first_index_on_disk), "7");
+    EventLine line = this->begin_line(EventKind::kCompacted, reported);
+    write_line(EventKind::kCompacted, line.add("first", reported.first_index_on_disk), "7");
   }
   // If unreported entries are no longer in memory, report the full state instead.
   if (reported.last_index < log.base_index())
@@ -647,7 +648,7 @@ inline void EventWriter::report_log(ReportedGroup& reported, const raft::Raft& r
     }
   }
   if (last_matching < reported.last_index) report_truncation(reported, last_matching);
-  if (reported.last_index < log.last_index() && sink_.wants(EventKind::kAppended)) {
+  if (reported.last_index < log.last_index() && sink_.wants_event(EventKind::kAppended)) {
     report_appended_entries(reported, log);
   }
 }
@@ -665,11 +666,11 @@ inline void EventWriter::report_appended_entries(ReportedGroup& reported, const 
       reported.log.push_back({first.index, first.term});
     }
     reported.last_index = last_index;
-    EventLine line = this->line(EventKind::kAppended, reported);
+    EventLine line = this->begin_line(EventKind::kAppended, reported);
     line.add("first", first.index).add("last", last_index).add("entry_term", first.term);
-    line.add("type", event_detail::name_of(first.type));
+    line.add("type", event_detail::entry_type_name(first.type));
     if (client_request_number_ != 0) line.add("client", client_request_number_);
-    write(EventKind::kAppended, line, "5.3");
+    write_line(EventKind::kAppended, line, "5.3");
   }
 }
 
@@ -680,10 +681,10 @@ inline void EventWriter::report_members(ReportedGroup& reported, const raft::Raf
   }
   reported.configuration_index = raft.configuration_index();
   reported.members = raft.configuration();
-  EventLine line = this->line(EventKind::kMembers, reported);
+  EventLine line = this->begin_line(EventKind::kMembers, reported);
   line.add_json("members",
                 event_detail::members_json(reported.configuration_index, reported.members));
-  write(EventKind::kMembers, line, "6");
+  write_line(EventKind::kMembers, line, "6");
 }
 
 // ---- What only a leader has
@@ -695,11 +696,11 @@ inline void EventWriter::report_peers(ReportedGroup& reported, const raft::Raft&
   for (const PeerProgress& peer : peers) report_snapshot_transfer(reported, peer);
   reported.peers = std::move(peers);
   if (!raft.is_leader()) return reported.progress.clear();
-  if (reported.peers == reported.progress || !sink_.wants(EventKind::kProgress)) return;
+  if (reported.peers == reported.progress || !sink_.wants_event(EventKind::kProgress)) return;
   reported.progress = reported.peers;
-  EventLine line = this->line(EventKind::kProgress, reported);
+  EventLine line = this->begin_line(EventKind::kProgress, reported);
   line.add_json("peers", event_detail::progress_json(reported.progress));
-  write(EventKind::kProgress, line, "5.3");
+  write_line(EventKind::kProgress, line, "5.3");
 }
 
 }  // namespace seshat

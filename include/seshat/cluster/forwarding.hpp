@@ -2,16 +2,16 @@
 // seshat/cluster/forwarding.hpp - a follower sends client requests to the leader.
 //
 //   the follower                           the peer channel                   the leader
-//   propose(operation) ── ForwardedRequest{id, operation} ──> stamps and proposes, waits until applied
-//   waiter.done(outcome) <── ForwardedReply{id, outcome} ────┘
+//   forward_write(operation) ── ForwardedRequest{id, operation} ──> stamps and proposes, waits until applied
+//   waiter.on_done(outcome) <── ForwardedReply{id, outcome} ────┘
 //
-//   read(): all reads of one loop iteration in one request
+//   request_read_index(): all reads of one loop iteration in one request
 //        ──────────────── ForwardedRequest{id, after_id} ──> waits until it may read (ReadIndex)
-//   applied up to there? waiter.readable() <── ForwardedReply{id, index, its clock} ──┘
+//   applied up to there? waiter.on_readable() <── ForwardedReply{id, index, its clock} ──┘
 //
 //   read_remotely(): a read of a node that has no replica
 //        ──────────────── RpcRequest{id, body} ──> waits until it may read, and executes it
-//   waiter.done(outcome) <── RpcReply{id, body} ────┘
+//   waiter.on_done(outcome) <── RpcReply{id, body} ────┘
 //
 // Guarantees: Requests of one node arrive in order or are lost, and are never sent twice. A leader
 // accepts only requests that were sent to it in its current term. A write that was sent but not
@@ -19,7 +19,7 @@
 // not applied. A read sees the earlier writes of its connection, answered or not.
 // Bounds:     for each group, kMaxPendingRequests own requests with kMaxPendingSizeBytes of operations, and
 //             kMaxPendingRequests requests from each other node. Further ones are refused with kBusy. To
-//             avoid that, the owner delays writes while is_full(). A leader executes remote reads
+//             avoid that, the owner delays writes while should_delay_writes(). A leader executes remote reads
 //             only as fast as their replies leave. While its log is full, it delays kMaxDelayedBytes of
 //             requests for half of their timeout; beyond that, it refuses them with kLogFull.
 // Threads:    the loop.
@@ -53,25 +53,25 @@ class Forwarding {
   static constexpr std::size_t kMaxPendingSizeBytes = 64U << 20;
   // Total size of the requests that may wait for room in the logs of all groups.
   static constexpr std::size_t kMaxDelayedBytes = 32U << 20;
-  // A request's timeout grows by 1 ms for every kBytesPerTimeoutMs bytes of its size.
-  static constexpr std::size_t kBytesPerTimeoutMs = 4'000;
+  // A request's timeout grows by 1 ms for every kMinTransferBytesPerMs bytes of its size.
+  static constexpr std::size_t kMinTransferBytesPerMs = 4'000;
   // How long a follower still waits for replies from the old leader after it has learned of a new
   // leader. A deposed leader still answers the requests that it has received.
   static constexpr std::uint64_t kOldLeaderTimeoutMs = 500;
 
   // Whether a message was queued for sending to a peer.
-  enum class SendResult : std::uint8_t { kYes, kNo, kTooLarge };
+  enum class SendResult : std::uint8_t { kQueued, kNotSent, kTooLarge };
 
   // The services that Forwarding needs from the node that owns it.
   class Host {
    public:
     virtual SendResult send_forwarded(NodeId to, Forwarded forwarded) = 0;
     // Proposes a forwarded operation, with the same checks as for a local client. Returns its
-    // index. If it is refused, calls waiter.failed() and returns 0.
+    // index. If it is refused, calls waiter.on_failed() and returns 0.
     virtual Index propose_forwarded(GroupId group, const std::string& operation,
                                     Waiter& waiter) = 0;
     // Returns whether this node accepts forwarded requests. Returns false during shutdown.
-    [[nodiscard]] virtual bool serves_forwarded() const = 0;
+    [[nodiscard]] virtual bool accepts_forwarded_requests() const = 0;
     // Returns the timestamp that this node, as the group's leader, would put into a new log entry.
     [[nodiscard]] virtual std::uint64_t leader_time_ms(GroupId group) const = 0;
     // Returns the leader of `group` if this node has no replica of the group, or else nullopt.
@@ -80,11 +80,11 @@ class Forwarding {
     }
     // ---- RPCs (remote reads and backups). A Waiter gets the reply in Outcome::reply.
     virtual SendResult send_rpc(NodeId /*to*/, EncodedMessage&& /*message*/) {
-      return SendResult::kNo;
+      return SendResult::kNotSent;
     }
     virtual void serve_rpc(MessageKind /*kind*/, GroupId /*group*/, const std::string& /*body*/,
                            Waiter& waiter) {
-      waiter.failed(Refusal::kNotLeader);
+      waiter.on_failed(Refusal::kNotLeader);
     }
     // Returns whether the send queue to node `to` has room for another reply to a remote read.
     [[nodiscard]] virtual bool has_room_for_reply(NodeId /*to*/) const { return true; }
@@ -99,7 +99,7 @@ class Forwarding {
              std::uint64_t first_id, Host& host, RaftListener* listener = nullptr)
       : replicas_(std::move(replicas)),
         clock_(clock),
-        timeout_ms_(timeout_ms),
+        reply_timeout_ms_(timeout_ms),
         last_request_id_(first_id),
         host_(host),
         listener_(listener) {}
@@ -107,16 +107,16 @@ class Forwarding {
   Forwarding& operator=(const Forwarding&) = delete;
 
   // Registers this node's replica of a group.
-  void add(Replica& replica) { replicas_[replica.group()] = &replica; }
+  void add_replica(Replica& replica) { replicas_[replica.group()] = &replica; }
 
   // ---- on the follower
   // Forwards a write to the leader. Returns a request id, for reads that must see this write. If
-  // the write is refused, calls waiter.failed() and returns 0.
-  std::uint64_t propose(GroupId group, std::string operation, Waiter& waiter,
-                        OperationType type = OperationType::kCommand);
-  // Calls waiter.readable() when the local replica is current enough for a linearizable read.
-  // `after_id` is the id from propose() of a write that the read must see, or 0.
-  void read(GroupId group, std::uint64_t after_id, Waiter& waiter) {
+  // the write is refused, calls waiter.on_failed() and returns 0.
+  std::uint64_t forward_write(GroupId group, std::string operation, Waiter& waiter,
+                              OperationType type = OperationType::kCommand);
+  // Calls waiter.on_readable() when the local replica is current enough for a linearizable read.
+  // `after_id` is the id from forward_write() of a write that the read must see, or 0.
+  void request_read_index(GroupId group, std::uint64_t after_id, Waiter& waiter) {
     const bool follows_write = has_write_in_flight(after_id);
     ReadBatch& batch = read_batches_[{group, follows_write}];
     if (follows_write) batch.after_id = std::max(batch.after_id, after_id);
@@ -130,15 +130,17 @@ class Forwarding {
       return;
     }
     const Leadership to = leadership(group);
-    if (to.leader == NodeId{}) return waiter.failed(no_leader_refusal(group));
-    start_rpc(to.leader, MessageKind::kRemoteRead, {0, group, body, after_id, to.term}, timeout_ms_,
-              waiter);
+    if (to.leader == NodeId{}) return waiter.on_failed(no_leader_refusal(group));
+    start_rpc(to.leader, MessageKind::kRemoteRead, {0, group, body, after_id, to.term},
+              reply_timeout_ms_, waiter);
   }
   // Sets how long a forwarded request normally waits for the leader's reply.
-  void set_timeout_ms(std::uint64_t timeout_ms) { timeout_ms_ = timeout_ms; }
+  void set_reply_timeout_ms(std::uint64_t timeout_ms) { reply_timeout_ms_ = timeout_ms; }
   // Sets the longer timeout that applies while the leader is slow but still sends heartbeats.
   // Clients that are connected directly to the leader have the same timeout.
-  void set_request_timeout_ms(std::uint64_t timeout_ms) { request_timeout_ms_ = timeout_ms; }
+  void set_slow_leader_timeout_ms(std::uint64_t timeout_ms) {
+    slow_leader_timeout_ms_ = timeout_ms;
+  }
   void send_backup_request(NodeId node, std::string_view body, std::uint64_t timeout_ms,
                            Waiter& waiter) {
     start_rpc(node, MessageKind::kBackupRequest, {0, {}, body, 0, {}}, timeout_ms, waiter);
@@ -160,15 +162,15 @@ class Forwarding {
   }
   // Returns whether further writes should wait because too many requests are in flight. The limit
   // is low because, if the leader is lost, all these requests fail in one event loop iteration.
-  [[nodiscard]] bool is_full(GroupId group) const {
+  [[nodiscard]] bool should_delay_writes(GroupId group) const {
     const auto load = in_flight_totals_.find(group);
     return load != in_flight_totals_.end() && (load->second.count >= kMaxPendingRequests / 16 ||
                                                load->second.size_bytes >= kMaxPendingSizeBytes);
   }
-  [[nodiscard]] bool has_queued_reads() const { return !remote_reads_.empty(); }
+  [[nodiscard]] bool has_queued_remote_reads() const { return !remote_reads_.empty(); }
   [[nodiscard]] bool has_delayed_requests() const { return !delayed_requests_.empty(); }
   // Returns the number of this node's requests that have no answer yet.
-  [[nodiscard]] std::size_t pending_requests() const {
+  [[nodiscard]] std::size_t pending_request_count() const {
     return sent_requests_.size() + read_batches_.size();
   }
 
@@ -189,25 +191,25 @@ class Forwarding {
   // Handles a request or reply of an RPC.
   void receive(NodeId from, const EncodedMessage& message);
   // Fails all requests in flight to `peer`. Call it when a stream to or from the peer breaks.
-  void peer_down(NodeId peer) {
+  void on_peer_down(NodeId peer) {
     fail_requests_if([&](const SentRequest& request) { return request.to == peer; },
                      Refusal::kUnknown);
   }
-  void leadership_changed(GroupId group);
+  void on_leadership_changed(GroupId group);
   // Fails the forwarded requests that have timed out.
   void tick();
   // Sends the reads batched in this loop iteration, and executes the remote reads of other nodes.
-  void end_iteration() {
+  void flush_reads() {
     for (auto& [key, batch] : std::exchange(read_batches_, {})) {
-      send_reads(key.first, std::move(batch));
+      send_read_batch(key.first, std::move(batch));
     }
-    if (has_queued_reads()) run_remote_reads();
+    if (has_queued_remote_reads()) run_remote_reads();
   }
   // Fails all waiting requests. Call it when this node has failed or is stopping.
-  void abandon(Refusal unsent_read_refusal = Refusal::kStorage) {
+  void fail_all_requests(Refusal unsent_read_refusal = Refusal::kStorage) {
     fail_requests_if([](const SentRequest&) { return true; }, Refusal::kUnknown);
     for (auto& [key, batch] : std::exchange(read_batches_, {})) {
-      for (Waiter* reader : batch.readers) reader->failed(unsent_read_refusal);
+      for (Waiter* reader : batch.readers) reader->on_failed(unsent_read_refusal);
     }
   }
 
@@ -238,13 +240,13 @@ class Forwarding {
   struct IncomingRequest final : Waiter {
     IncomingRequest(Forwarding& owner, NodeId from, std::uint64_t id, GroupId group, bool is_read)
         : owner(owner), from(from), id(id), group(group), is_read(is_read) {}
-    void done(const Outcome& outcome) override { owner.answer(*this, outcome); }
-    void readable() override {
+    void on_done(const Outcome& outcome) override { owner.reply_to_request(*this, outcome); }
+    void on_readable() override {
       rpc_kind ? owner.remote_reads_[{from, group}].queue.push_back(this)
-               : owner.answer_read(*this);
+               : owner.reply_with_read_index(*this);
     }
-    void failed(Refusal refusal) override { owner.answer(*this, refusal); }
-    [[nodiscard]] TraceHandle traced() const override { return trace; }
+    void on_failed(Refusal refusal) override { owner.reply_to_request(*this, refusal); }
+    [[nodiscard]] TraceHandle trace_handle() const override { return trace; }
     Forwarding& owner;
     NodeId from;
     std::uint64_t id;
@@ -293,36 +295,36 @@ class Forwarding {
   // Returns whether an overdue request should keep waiting, because its leader is slow but alive.
   [[nodiscard]] bool awaits_slow_leader(const SentRequest& request, std::uint64_t now_ms) const {
     if (request.leader_is_gone || !replicas_.contains(request.group) ||
-        now_ms + timeout_ms_ >= request.deadline_ms + request_timeout_ms_)
+        now_ms + reply_timeout_ms_ >= request.deadline_ms + slow_leader_timeout_ms_)
       return false;
     return host_.remote_leader(request.group) ||
-           raft(request.group).election_elapsed_ms(now_ms) < timeout_ms_;
+           raft(request.group).election_elapsed_ms(now_ms) < reply_timeout_ms_;
   }
   [[nodiscard]] bool has_listener() const {
     return listener_ != nullptr && listener_->is_listening;
   }
   // Reports a request event to the listener. `steps` are the trace steps that the leader sent, if
   // any. Call it only if has_listener().
-  void report(RequestEvent::Kind kind, GroupId group, const Waiter& waiter,
-              const std::vector<TraceStep>* steps = nullptr) const {
-    listener_->on_request({kind, waiter.traced().id, group, 0, steps});
+  void report_request_event(RequestEvent::Kind kind, GroupId group, const Waiter& waiter,
+                            const std::vector<TraceStep>* steps = nullptr) const {
+    listener_->on_request({kind, waiter.trace_handle().id, group, 0, steps});
   }
   // Records the leader's reply in the traces of the requests that waited for it.
-  void report_answer(const SentRequest& request, const ForwardedReply& reply) const {
+  void trace_leader_reply(const SentRequest& request, const ForwardedReply& reply) const {
     using Kind = RequestEvent::Kind;
     for (const Waiter* reader : request.readers) {
-      report(Kind::kAnswered, request.group, *reader, &reply.steps);
+      report_request_event(Kind::kAnswered, request.group, *reader, &reply.steps);
     }
     if (request.waiter == nullptr) return;
-    report(Kind::kAnswered, request.group, *request.waiter, &reply.steps);
-    report(Kind::kReply, request.group, *request.waiter);
+    report_request_event(Kind::kAnswered, request.group, *request.waiter, &reply.steps);
+    report_request_event(Kind::kReply, request.group, *request.waiter);
   }
   // Returns the lowest trace threshold among `waiters`, or 0 if no waiter is traced. The leader
   // sends trace steps back only for a request that takes at least that many microseconds.
-  [[nodiscard]] std::uint32_t steps_from_us(const std::vector<Waiter*>& waiters) const {
+  [[nodiscard]] std::uint32_t lowest_trace_threshold_us(const std::vector<Waiter*>& waiters) const {
     std::uint32_t lowest_us = 0;
     for (const Waiter* waiter : waiters) {
-      const TraceHandle traced = waiter->traced();
+      const TraceHandle traced = waiter->trace_handle();
       if (traced) lowest_us = lowest_us == 0 ? traced.min_us : std::min(lowest_us, traced.min_us);
     }
     return lowest_us;
@@ -334,26 +336,27 @@ class Forwarding {
     load = {load.count + 1, load.size_bytes + size_bytes};
     // A large request gets extra time to cross the network and to be written to two disks.
     const std::uint64_t deadline_ms =
-        clock_.now_ms() + timeout_ms_ + size_bytes / kBytesPerTimeoutMs;
+        clock_.now_ms() + reply_timeout_ms_ + size_bytes / kMinTransferBytesPerMs;
     return sent_requests_[id] = {to, group, term, deadline_ms, size_bytes};
   }
   // Asks the group's leader for the read index of a batch of reads.
-  void send_reads(GroupId group, ReadBatch batch);
+  void send_read_batch(GroupId group, ReadBatch batch);
   void start_rpc(NodeId to, MessageKind kind, RpcRequest request, std::uint64_t timeout_ms,
                  Waiter& waiter);
   // Starts or refuses a request that node `from` has forwarded. `rpc_kind` is set only for RPCs.
-  void serve(NodeId from, const ForwardedRequest& request, std::optional<MessageKind> rpc_kind);
+  void serve_request(NodeId from, const ForwardedRequest& request,
+                     std::optional<MessageKind> rpc_kind);
   // Executes the queued reads of nodes that have no replica.
   void run_remote_reads();
   void complete_request(SentRequest& request, ForwardedReply& reply);
   // Fails the waiters of `request`: a write with `write_refusal`, reads with `read_refusal`. An RPC
   // counts as a read, unless `write_refusal` is kReplyTooLarge or kRetry.
-  static void fail(SentRequest& request, Refusal write_refusal, Refusal read_refusal) {
+  static void fail_waiters(SentRequest& request, Refusal write_refusal, Refusal read_refusal) {
     if (request.is_rpc && write_refusal != Refusal::kReplyTooLarge &&
         write_refusal != Refusal::kRetry)
       write_refusal = read_refusal;
-    if (request.waiter != nullptr) return request.waiter->failed(write_refusal);
-    for (Waiter* reader : request.readers) reader->failed(read_refusal);
+    if (request.waiter != nullptr) return request.waiter->on_failed(write_refusal);
+    for (Waiter* reader : request.readers) reader->on_failed(read_refusal);
   }
   // Returns why a request is refused while `group` has no known leader.
   [[nodiscard]] Refusal no_leader_refusal(GroupId group) const {
@@ -372,7 +375,7 @@ class Forwarding {
 
   // Returns the log index of the last unanswered write that node `up_to.from` has forwarded for
   // `up_to.group`. Ignores writes with ids above `up_to.id`. Returns 0 if there is no such write.
-  [[nodiscard]] Index last_write_index(const IncomingRequestId& up_to) const {
+  [[nodiscard]] Index last_incoming_write_index(const IncomingRequestId& up_to) const {
     for (auto position = incoming_writes_.upper_bound(up_to);
          position != incoming_writes_.begin();) {
       const auto& [key, incoming] = *--position;
@@ -389,53 +392,54 @@ class Forwarding {
                                                   : MessageKind::kBackupReply,
              protobuf::encode<proto::RpcReply>(RpcReply{reply.id, reply.refusal, reply.reply})});
   }
-  void refuse(NodeId to, std::optional<MessageKind> rpc_kind, std::uint64_t id, Refusal refusal) {
+  void send_refusal(NodeId to, std::optional<MessageKind> rpc_kind, std::uint64_t id,
+                    Refusal refusal) {
     (void)send_reply(to, rpc_kind, {id, static_cast<std::uint32_t>(refusal), {}});
   }
   // Sends `outcome` to the node that has forwarded the request `incoming`.
-  void answer(IncomingRequest& incoming, const Outcome& outcome) {
+  void reply_to_request(IncomingRequest& incoming, const Outcome& outcome) {
     ForwardedReply reply;
     reply.index = incoming.index;
     reply.outcome = static_cast<std::uint32_t>(outcome.kind);
-    reply.integer = wire_number_of(outcome);
+    reply.integer = encode_integer_or_detail(outcome);
     reply.reply = outcome.reply;
     reply.was_slow = outcome.was_slow;
-    reply.called = outcome.called;
-    send_answer(incoming, std::move(reply));
+    reply.called = outcome.called_commands;
+    finish_incoming_request(incoming, std::move(reply));
   }
-  void answer(IncomingRequest& incoming, Refusal refusal) {
+  void reply_to_request(IncomingRequest& incoming, Refusal refusal) {
     ForwardedReply reply;
     reply.refusal = static_cast<std::uint32_t>(refusal);
-    send_answer(incoming, std::move(reply));
+    finish_incoming_request(incoming, std::move(reply));
   }
   // Replies with the index that the follower must apply before it serves the read. Also sends the
   // commit index at once, so that the follower need not wait for the next heartbeat.
-  void answer_read(IncomingRequest& incoming) {
+  void reply_with_read_index(IncomingRequest& incoming) {
     Replica& replica = *replicas_.at(incoming.group);
     ForwardedReply reply;
     reply.index = replica.raft().last_applied();
     replica.send_commit_index(incoming.from);
     reply.time_ms = host_.leader_time_ms(incoming.group);
-    send_answer(incoming, std::move(reply));
+    finish_incoming_request(incoming, std::move(reply));
   }
   // Sends `reply` and deletes `incoming`. If the reply is lost, the requesting node times out.
-  void send_answer(IncomingRequest& incoming, ForwardedReply reply) {
+  void finish_incoming_request(IncomingRequest& incoming, ForwardedReply reply) {
     const IncomingRequestId key{incoming.from, incoming.group, incoming.id};
     if (incoming.trace)
-      reply.steps = listener_->end_forwarded(incoming.trace, incoming.group, incoming.index);
+      reply.steps = listener_->end_forwarded_trace(incoming.trace, incoming.group, incoming.index);
     const std::optional<MessageKind> rpc_kind = incoming.rpc_kind;
     if (incoming.is_running) --remote_reads_[{key.from, key.group}].running_count;
     (incoming.is_read ? incoming_reads_ : incoming_writes_).erase(key);  // this deletes `incoming`
     --incoming_request_counts_[{key.from, key.group}];
     reply.id = key.id;
     if (send_reply(key.from, rpc_kind, std::move(reply)) != SendResult::kTooLarge) return;
-    refuse(key.from, rpc_kind, key.id, Refusal::kReplyTooLarge);
+    send_refusal(key.from, rpc_kind, key.id, Refusal::kReplyTooLarge);
   }
 
   std::map<GroupId, Replica*> replicas_;
   const Clock& clock_;
-  std::uint64_t timeout_ms_;
-  std::uint64_t request_timeout_ms_ = 0;
+  std::uint64_t reply_timeout_ms_;
+  std::uint64_t slow_leader_timeout_ms_ = 0;
   std::uint64_t last_request_id_;
   Host& host_;
   RaftListener* const listener_;
@@ -467,12 +471,12 @@ class Forwarding {
 
 // ---- The follower -------------------------------------------------------------------------------
 
-inline std::uint64_t Forwarding::propose(GroupId group, std::string operation, Waiter& waiter,
-                                         OperationType type) {
+inline std::uint64_t Forwarding::forward_write(GroupId group, std::string operation, Waiter& waiter,
+                                               OperationType type) {
   const auto [to, term, lacks_quorum] = leadership(group);
   const std::size_t size_bytes = operation.size();
   const auto refuse = [&](Refusal refusal) {
-    waiter.failed(refusal);
+    waiter.on_failed(refusal);
     return std::uint64_t{0};
   };
   if (to == NodeId{}) return refuse(no_leader_refusal(group));
@@ -481,16 +485,16 @@ inline std::uint64_t Forwarding::propose(GroupId group, std::string operation, W
     return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_request_id_;
   ForwardedRequest request{id, group, std::move(operation), 0, term};
-  if (has_listener()) request.steps_from_us = steps_from_us({&waiter});
+  if (has_listener()) request.steps_from_us = lowest_trace_threshold_us({&waiter});
   switch (host_.send_forwarded(to, std::move(request))) {
-    case SendResult::kNo:
+    case SendResult::kNotSent:
       return refuse(Refusal::kNotLeader);
     case SendResult::kTooLarge:
       return refuse(Refusal::kRequestTooLarge);
-    case SendResult::kYes:
+    case SendResult::kQueued:
       break;
   }
-  if (has_listener()) report(RequestEvent::Kind::kForward, group, waiter);
+  if (has_listener()) report_request_event(RequestEvent::Kind::kForward, group, waiter);
   in_flight_write_ids_.insert(id);
   SentRequest& sent = add_sent_request(id, group, to, term, size_bytes);
   sent.waiter = &waiter;
@@ -498,9 +502,9 @@ inline std::uint64_t Forwarding::propose(GroupId group, std::string operation, W
   return id;
 }
 
-inline void Forwarding::send_reads(GroupId group, ReadBatch batch) {
+inline void Forwarding::send_read_batch(GroupId group, ReadBatch batch) {
   const auto refuse = [&](Refusal refusal) {
-    for (Waiter* reader : batch.readers) reader->failed(refusal);
+    for (Waiter* reader : batch.readers) reader->on_failed(refusal);
   };
   if (raft(group).is_leader()) {  // this node became the leader after the reads were queued
     for (Waiter* reader : batch.readers) replicas_.at(group)->read({}, *reader);
@@ -513,13 +517,13 @@ inline void Forwarding::send_reads(GroupId group, ReadBatch batch) {
   if (in_flight_totals_[group].count >= kMaxPendingRequests) return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_request_id_;
   ForwardedRequest request{id, group, {}, batch.after_id, raft(group).current_term()};
-  if (has_listener()) request.steps_from_us = steps_from_us(batch.readers);
-  if (host_.send_forwarded(to, std::move(request)) != SendResult::kYes) {
+  if (has_listener()) request.steps_from_us = lowest_trace_threshold_us(batch.readers);
+  if (host_.send_forwarded(to, std::move(request)) != SendResult::kQueued) {
     return refuse(Refusal::kNotLeader);
   }
   if (has_listener()) {
     for (const Waiter* reader : batch.readers) {
-      report(RequestEvent::Kind::kAskLeader, group, *reader);
+      report_request_event(RequestEvent::Kind::kRequestReadIndex, group, *reader);
     }
   }
   add_sent_request(id, group, to, raft(group).current_term()).readers = std::move(batch.readers);
@@ -528,12 +532,12 @@ inline void Forwarding::send_reads(GroupId group, ReadBatch batch) {
 inline void Forwarding::start_rpc(NodeId to, MessageKind kind, RpcRequest request,
                                   std::uint64_t timeout_ms, Waiter& waiter) {
   if (in_flight_totals_[request.group].count >= kMaxPendingRequests)
-    return waiter.failed(Refusal::kBusy);
+    return waiter.on_failed(Refusal::kBusy);
   request.id = ++last_request_id_;
   const SendResult result =
       host_.send_rpc(to, {kind, protobuf::encode<proto::RpcRequest>(request)});
-  if (result == SendResult::kTooLarge) return waiter.failed(Refusal::kRequestTooLarge);
-  if (result == SendResult::kNo) return waiter.failed(Refusal::kNotLeader);
+  if (result == SendResult::kTooLarge) return waiter.on_failed(Refusal::kRequestTooLarge);
+  if (result == SendResult::kNotSent) return waiter.on_failed(Refusal::kNotLeader);
   SentRequest& sent = add_sent_request(request.id, request.group, to, request.term);
   sent.deadline_ms = clock_.now_ms() + timeout_ms;
   sent.is_rpc = true;
@@ -544,8 +548,8 @@ inline void Forwarding::receive(NodeId from, const EncodedMessage& message) {
   if (message.kind == MessageKind::kRemoteRead || message.kind == MessageKind::kBackupRequest) {
     RpcRequest rpc;
     if (!protobuf::decode<proto::RpcRequest>(message.bytes, rpc)) return;
-    return serve(from, {rpc.id, rpc.group, std::string(rpc.body), rpc.after_id, rpc.term},
-                 message.kind);
+    return serve_request(from, {rpc.id, rpc.group, std::string(rpc.body), rpc.after_id, rpc.term},
+                         message.kind);
   }
   RpcReply rpc;
   if (!protobuf::decode<proto::RpcReply>(message.bytes, rpc)) return;
@@ -555,35 +559,36 @@ inline void Forwarding::receive(NodeId from, const EncodedMessage& message) {
 }
 
 inline void Forwarding::complete_request(SentRequest& request, ForwardedReply& reply) {
-  if (has_listener()) report_answer(request, reply);
+  if (has_listener()) trace_leader_reply(request, reply);
   if (reply.refusal != 0) {
     // A newer node may send a refusal code that this version does not know.
     const bool is_known = reply.refusal <= static_cast<std::uint32_t>(Refusal::kRetry);
     const Refusal refusal = is_known ? static_cast<Refusal>(reply.refusal) : Refusal::kUnknown;
-    return fail(request, refusal, no_leader_refusal(request.group));
+    return fail_waiters(request, refusal, no_leader_refusal(request.group));
   }
   if (request.waiter != nullptr) {
     if (reply.outcome > static_cast<std::uint32_t>(Outcome::Kind::kRetry)) {
-      return request.waiter->failed(Refusal::kUnknown);
+      return request.waiter->on_failed(Refusal::kUnknown);
     }
     Index& answered = last_answered_write_index_[request.group];
     answered = std::max(answered, reply.index);
     const auto kind = static_cast<Outcome::Kind>(reply.outcome);
     Outcome outcome{kind, 0, std::move(reply.reply), reply.was_slow, std::move(reply.called)};
-    decode_wire_number(outcome, reply.integer, request.type);
-    return request.waiter->done(outcome);
+    decode_integer_or_detail(outcome, reply.integer, request.type);
+    return request.waiter->on_done(outcome);
   }
   if (host_.remote_leader(request.group))
-    return fail(request, Refusal::kUnknown, Refusal::kNotLeader);
+    return fail_waiters(request, Refusal::kUnknown, Refusal::kNotLeader);
   if (request.term == raft(request.group).current_term()) {
     std::uint64_t& latest_ms = last_leader_time_ms_[request.group];
     latest_ms = std::max(latest_ms, reply.time_ms);
   }
-  for (Waiter* reader : request.readers) replicas_.at(request.group)->read_at(reply.index, *reader);
+  for (Waiter* reader : request.readers)
+    replicas_.at(request.group)->read_when_applied(reply.index, *reader);
 }
 
 // Fails the requests in flight for which `matches` is true. Writes fail with `write_refusal`; reads
-// fail with a timeout or a no-leader error. New requests that a waiter sends from its failed()
+// fail with a timeout or a no-leader error. New requests that a waiter sends from its on_failed()
 // callback are not affected.
 template <class Predicate>
 void Forwarding::fail_requests_if(Predicate matches, Refusal write_refusal) {
@@ -593,10 +598,10 @@ void Forwarding::fail_requests_if(Predicate matches, Refusal write_refusal) {
     if (matches(at->second)) {
       auto request = take_sent_request(at);
       const bool too_late = write_refusal == Refusal::kTimeout;
-      fail(request.mapped(), write_refusal,
-           too_late ? Refusal::kTimeout : no_leader_refusal(request.mapped().group));
+      fail_waiters(request.mapped(), write_refusal,
+                   too_late ? Refusal::kTimeout : no_leader_refusal(request.mapped().group));
       for (const auto& read : request.mapped().dependent_reads)
-        read.second->failed(Refusal::kNotLeader);
+        read.second->on_failed(Refusal::kNotLeader);
     }
     at = sent_requests_.upper_bound(id);
   }
@@ -604,7 +609,7 @@ void Forwarding::fail_requests_if(Predicate matches, Refusal write_refusal) {
 
 // Forgets the old leader's clock reading, and shortens the deadlines of requests to the old leader.
 // Deadlines do not change until the election ends, because the old leader may be elected again.
-inline void Forwarding::leadership_changed(GroupId group) {
+inline void Forwarding::on_leadership_changed(GroupId group) {
   if (!replicas_.contains(group)) return;
   last_leader_time_ms_.erase(group);
   const auto [leader, term, lacks_quorum] = leadership(group);
@@ -638,9 +643,9 @@ inline void Forwarding::receive(NodeId from, const ForwardedRequest& request) {
   const bool is_ordered = !request.operation.empty() || request.after_id != 0;
   const bool is_full = replicas_.contains(request.group) && raft(request.group).log_is_full();
   if (!is_ordered || (!is_full && !delayed_requests_.contains(request.group)))
-    return serve(from, request, std::nullopt);
+    return serve_request(from, request, std::nullopt);
   std::deque<DelayedRequest>& queue = delayed_requests_[request.group];
-  queue.push_back({from, request, clock_.now_ms() + timeout_ms_ / 2});
+  queue.push_back({from, request, clock_.now_ms() + reply_timeout_ms_ / 2});
   delayed_bytes_ += queue.back().size_bytes();
 }
 
@@ -649,17 +654,18 @@ inline void Forwarding::serve_delayed_requests() {
     for (; !queue.empty(); queue.pop_front()) {
       const DelayedRequest& next = queue.front();
       const bool may_wait = clock_.now_ms() < next.deadline_ms &&
-                            delayed_bytes_ <= kMaxDelayedBytes && host_.serves_forwarded();
+                            delayed_bytes_ <= kMaxDelayedBytes &&
+                            host_.accepts_forwarded_requests();
       if (may_wait && raft(group).log_is_full()) break;
       delayed_bytes_ -= next.size_bytes();
-      serve(next.from, next.request, std::nullopt);
+      serve_request(next.from, next.request, std::nullopt);
     }
   }
   std::erase_if(delayed_requests_, [](const auto& each) { return each.second.empty(); });
 }
 
-inline void Forwarding::serve(NodeId from, const ForwardedRequest& request,
-                              std::optional<MessageKind> rpc_kind) {
+inline void Forwarding::serve_request(NodeId from, const ForwardedRequest& request,
+                                      std::optional<MessageKind> rpc_kind) {
   const IncomingRequestId key{from, request.group, request.id};
   const bool is_read = request.operation.empty() || rpc_kind;
   const bool is_for_any_node = rpc_kind == MessageKind::kBackupRequest;
@@ -667,15 +673,15 @@ inline void Forwarding::serve(NodeId from, const ForwardedRequest& request,
   const bool is_in_term =
       replicas_.contains(request.group) && request.term == raft(request.group).current_term();
   const bool can_serve =
-      (is_in_term || is_for_any_node) && host_.serves_forwarded() && !all.contains(key);
-  if (!can_serve) return refuse(from, rpc_kind, request.id, Refusal::kNotLeader);
+      (is_in_term || is_for_any_node) && host_.accepts_forwarded_requests() && !all.contains(key);
+  if (!can_serve) return send_refusal(from, rpc_kind, request.id, Refusal::kNotLeader);
   std::size_t& count = incoming_request_counts_[{from, request.group}];
-  if (count >= kMaxPendingRequests) return refuse(from, rpc_kind, request.id, Refusal::kBusy);
+  if (count >= kMaxPendingRequests) return send_refusal(from, rpc_kind, request.id, Refusal::kBusy);
   ++count;
   IncomingRequest& incoming = *(all[key] = std::make_unique<IncomingRequest>(
                                     *this, from, request.id, request.group, is_read));
   if (request.steps_from_us != 0 && listener_ != nullptr) {
-    incoming.trace = listener_->begin_forwarded(request.steps_from_us);
+    incoming.trace = listener_->begin_forwarded_trace(request.steps_from_us);
   }
   if (!is_read) {
     const Index index = host_.propose_forwarded(request.group, request.operation, incoming);
@@ -687,11 +693,12 @@ inline void Forwarding::serve(NodeId from, const ForwardedRequest& request,
   if (is_for_any_node)
     return host_.serve_rpc(*rpc_kind, request.group, request.operation, incoming);
   incoming.body = request.operation;
-  incoming.deadline_ms = clock_.now_ms() + timeout_ms_;
+  incoming.deadline_ms = clock_.now_ms() + reply_timeout_ms_;
   Replica& replica = *replicas_.at(request.group);
-  const Index after =
-      request.after_id == 0 ? Index{} : last_write_index({from, request.group, request.after_id});
-  if (replica.readable(after)) return incoming.readable();
+  const Index after = request.after_id == 0
+                          ? Index{}
+                          : last_incoming_write_index({from, request.group, request.after_id});
+  if (replica.can_read_now(after)) return incoming.on_readable();
   replica.read(after, incoming);
 }
 
@@ -707,7 +714,7 @@ inline void Forwarding::run_remote_reads() {
       incoming.is_running = true;
       ++reads.running_count;
       clock_.now_ms() > incoming.deadline_ms
-          ? incoming.failed(Refusal::kTimeout)
+          ? incoming.on_failed(Refusal::kTimeout)
           : host_.serve_rpc(MessageKind::kRemoteRead, incoming.group,
                             std::exchange(incoming.body, {}), incoming);
     }

@@ -84,7 +84,7 @@ struct ResolvedOrigin {
 
 // Returns the Origin for a new data directory: whether the node founds a cluster or joins one. With
 // auto_join, a node counts as joining until it becomes a founder.
-[[nodiscard]] inline Origin first_origin(const FoundingSettings& settings) {
+[[nodiscard]] inline Origin origin_from_settings(const FoundingSettings& settings) {
   if (settings.auto_join) return {{}, settings.initial_members.begin()->second};
   if (!settings.join_addr.empty()) return {{}, settings.join_addr};
   if (!settings.initial_members.empty()) return {settings.initial_members, {}};
@@ -109,7 +109,7 @@ inline std::string to_text(const Founders& founders) {
 }
 
 inline std::string to_text(const Origin& origin) {
-  if (origin.joins()) return "it was started to join the cluster of " + origin.join_addr;
+  if (origin.has_join_address()) return "it was started to join the cluster of " + origin.join_addr;
   if (origin.founders.size() == 1) return "it was started as the only member of a cluster";
   return "it was started with cluster.initial_members " + to_text(origin.founders);
 }
@@ -117,9 +117,9 @@ inline std::string to_text(const Origin& origin) {
 // Returns whether `settings` contradict how the node was first started. The only member of a
 // cluster may change its address, because no other node uses it.
 inline bool contradicts_origin(const Origin& origin, const FoundingSettings& settings) {
-  if (!settings.join_addr.empty()) return !origin.joins();
+  if (!settings.join_addr.empty()) return !origin.has_join_address();
   if (settings.initial_members.empty()) return false;
-  if (origin.joins()) return true;
+  if (origin.has_join_address()) return true;
   const bool alone = origin.founders.size() == 1 && settings.initial_members.size() == 1;
   return !alone && settings.initial_members != origin.founders;
 }
@@ -136,7 +136,7 @@ inline Error contradiction_error(const StoredFoundingState& stored,
       " contradicts how this node was first started: " + to_text(stored.origin) +
       ", and that cluster may already exist. Start it with the old settings, or without " + key +
       ". ";
-  what += stored.is_empty || stored.origin.joins()
+  what += stored.is_empty || stored.origin.has_join_address()
               ? "If the first start was a mistake, delete the data directory (node.data_dir) and "
                 "start it again"
               : "If the first start was a mistake, stop all nodes in that list, delete their data "
@@ -156,10 +156,10 @@ inline std::string shard_count_mismatch_text(const StoredFoundingState& stored,
   const std::string setting = "cluster.shards = " + std::to_string(settings.shards);
   if (stored.has_cluster()) {
     return setting + " is ignored, because this cluster was founded with " +
-           shards_text(stored.shards) + ". To change that, use seshat reshard";
+           format_shard_count(stored.shards) + ". To change that, use seshat reshard";
   }
   return setting + " contradicts how this node was first started: with " +
-         shards_text(stored.shards) +
+         format_shard_count(stored.shards) +
          ". If that was a mistake, delete the data directory (node.data_dir) and start it again";
 }
 
@@ -167,7 +167,7 @@ inline std::string shard_count_mismatch_text(const StoredFoundingState& stored,
 
 inline Result<ResolvedOrigin> resolve_origin(const StoredFoundingState& stored,
                                              const FoundingSettings& settings) {
-  if (!stored.origin.is_recorded()) return Error{std::string(kDataIsTooOld)};
+  if (!stored.origin.is_recorded()) return Error{std::string(kDataTooOldError)};
   ResolvedOrigin resolved{stored.origin, {}};
   if (settings.shards != 1 && stored.shards != 0 && settings.shards != stored.shards) {
     const std::string problem = founding_detail::shard_count_mismatch_text(stored, settings);
@@ -183,7 +183,7 @@ inline Result<ResolvedOrigin> resolve_origin(const StoredFoundingState& stored,
         std::to_string(settings.id.value) + " to that list on ALL nodes, before you start them"};
   }
   const bool accepts_any_list =
-      settings.auto_join && (stored.origin.joins() || stored.has_cluster());
+      settings.auto_join && (stored.origin.has_join_address() || stored.has_cluster());
   if (!accepts_any_list && founding_detail::contradicts_origin(stored.origin, settings)) {
     if (!stored.has_cluster()) return founding_detail::contradiction_error(stored, settings);
     resolved.warning = founding_detail::ignored_setting_warning(stored.origin, settings);
@@ -191,7 +191,8 @@ inline Result<ResolvedOrigin> resolve_origin(const StoredFoundingState& stored,
   }
   Origin& origin = resolved.origin;
   // Use the new join address, because the node at the old one may no longer exist.
-  if (origin.joins() && !settings.join_addr.empty()) origin.join_addr = settings.join_addr;
+  if (origin.has_join_address() && !settings.join_addr.empty())
+    origin.join_addr = settings.join_addr;
   if (origin.founders.size() == 1) origin.founders = {{settings.id, settings.addr}};
   return resolved;
 }

@@ -3,7 +3,7 @@
 //
 //   cluster.join_addr ──> ask ──> kNotLeader ──> ask the leader ──> kAccepted: this node is a learner
 //                          ^  └── kNotReady, no answer ──┐
-//                          └── every 2 s, all known addresses ──> after 5 attempts: failure()
+//                          └── every 2 s, all known addresses ──> after 5 attempts: fatal_error()
 //
 // kDuplicateId, kWrongCluster and kRefused are final: trying again would not help.
 // With cluster.auto_join, it asks all founders, and never gives up (cluster/auto_join.hpp).
@@ -26,22 +26,23 @@
 namespace seshat {
 
 // Sends a new node's join requests to an existing cluster, follows redirects, and retries.
-class Joining {
+class ClusterJoiner {
  public:
   // Sends the request to the node at `addr`. `answer` is called once, on the event loop.
   using SendRpc = std::function<void(const std::string& addr, CallRequest request,
                                      std::function<void(Result<CallReply>)> answer)>;
 
-  Joining(std::string addr, SendRpc send_rpc)
-      : addrs_{std::move(addr)}, send_rpc_(std::move(send_rpc)) {}
-  Joining(AutoFounding founding, SendRpc send_rpc)
+  ClusterJoiner(std::string addr, SendRpc send_rpc)
+      : member_addrs_{std::move(addr)}, send_rpc_(std::move(send_rpc)) {}
+  ClusterJoiner(AutoFounding founding, SendRpc send_rpc)
       : send_rpc_(std::move(send_rpc)), auto_founding_(std::move(founding)) {}
 
   // Starts the next attempt to join, if one is due. Call it every tick with this node's handshake.
   void tick(std::uint64_t now_ms, const Hello& hello) {
     now_ms_ = now_ms;
-    hello_ = hello;
-    const bool has_ended = membership_ || failure_ || (auto_founding_ && auto_founding_->origin());
+    own_hello_ = hello;
+    const bool has_ended =
+        membership_ || fatal_error_ || (auto_founding_ && auto_founding_->origin());
     if (is_request_in_flight_ || has_ended || now_ms < next_attempt_ms_) return;
     tried_addr_count_ = redirects_ = 0;
     ++attempts_;
@@ -50,22 +51,26 @@ class Joining {
 
   // Adds a member's address to the addresses that join requests are sent to.
   void add_address(const std::string& addr) {
-    if (addr.empty() || std::find(addrs_.begin(), addrs_.end(), addr) != addrs_.end()) return;
-    addrs_.push_back(addr);
+    if (addr.empty() ||
+        std::find(member_addrs_.begin(), member_addrs_.end(), addr) != member_addrs_.end())
+      return;
+    member_addrs_.push_back(addr);
   }
 
   // Returns the cluster's members once this node has joined, and nullopt before that.
   [[nodiscard]] const std::optional<ClusterMembership>& membership() const { return membership_; }
   // Returns the cluster's shard map. It is valid once this node has joined.
-  [[nodiscard]] const ShardMap& map() const { return map_; }
+  [[nodiscard]] const ShardMap& shard_map() const { return shard_map_; }
   // Returns why joining has failed for good and how to fix that, or nullopt if it has not failed.
-  [[nodiscard]] const std::optional<std::string>& failure() const { return failure_; }
+  [[nodiscard]] const std::optional<std::string>& fatal_error() const { return fatal_error_; }
 
   // Returns the state of automatic founding, or null if cluster.auto_join is off.
-  [[nodiscard]] AutoFounding* founding() { return auto_founding_ ? &*auto_founding_ : nullptr; }
+  [[nodiscard]] AutoFounding* auto_founding() {
+    return auto_founding_ ? &*auto_founding_ : nullptr;
+  }
   // Returns a description of what this node is waiting for, to be used in log messages.
-  [[nodiscard]] std::string waits_for() const {
-    return auto_founding_ ? wait_reason_ : "the node at " + addrs_.front();
+  [[nodiscard]] std::string wait_reason() const {
+    return auto_founding_ ? wait_reason_ : "the node at " + member_addrs_.front();
   }
 
   static constexpr std::uint64_t kRetryIntervalMs = 2'000;
@@ -76,30 +81,32 @@ class Joining {
  private:
   void send_join_request(const std::string& addr) {
     is_request_in_flight_ = true;
-    if (auto_founding_) auto_founding_->begin_request();
-    send_rpc_(
-        addr,
-        {hello_.node_id, hello_.cluster_id, JoinRequest{hello_, auto_founding_.has_value()}, {}},
-        [this, addr](const Result<CallReply>& answer) {
-          is_request_in_flight_ = false;
-          on_reply(addr, answer);
-        });
+    if (auto_founding_) auto_founding_->begin_join_request();
+    send_rpc_(addr,
+              {own_hello_.node_id,
+               own_hello_.cluster_id,
+               JoinRequest{own_hello_, auto_founding_.has_value()},
+               {}},
+              [this, addr](const Result<CallReply>& answer) {
+                is_request_in_flight_ = false;
+                on_reply(addr, answer);
+              });
   }
   void on_reply(const std::string& addr, const Result<CallReply>& answer) {
     if (!answer) {
       if (!auto_founding_ || last_problem_.empty()) last_problem_ = answer.error().text;
       return try_next_address();
     }
-    if (auto_founding_) auto_founding_->on_reply(*answer);
+    if (auto_founding_) auto_founding_->on_join_reply(*answer);
     if (auto_founding_ && auto_founding_->origin()) return;
     // The node that replied has no cluster yet either, so try the next address.
     if (answer->founder && answer->founder->is_undecided) return try_next_address();
     switch (answer->status) {
       case CallStatus::kAccepted:
         if (answer->membership) membership_ = *answer->membership;
-        map_ = answer->map.value_or(founding_map(1));
+        shard_map_ = answer->map.value_or(initial_shard_map(1));
         if (!membership_)
-          failure_ = addr + " accepted this node, but did not send the list of members";
+          fatal_error_ = addr + " accepted this node, but did not send the list of members";
         return;
       case CallStatus::kNotLeader:
         last_problem_ = addr + " replied: " + answer->reason;
@@ -117,15 +124,16 @@ class Joining {
       case CallStatus::kDuplicateId:
       case CallStatus::kWrongCluster:
       case CallStatus::kRefused:
-        failure_ = "the cluster refused this node: " + answer->reason;
+        fatal_error_ = "the cluster refused this node: " + answer->reason;
         return;
     }
   }
   void try_next_address() {
-    if (tried_addr_count_ < addrs_.size()) return send_join_request(addrs_[tried_addr_count_++]);
+    if (tried_addr_count_ < member_addrs_.size())
+      return send_join_request(member_addrs_[tried_addr_count_++]);
     next_attempt_ms_ = now_ms_ + (auto_founding_ ? kAutoJoinRetryIntervalMs : kRetryIntervalMs);
     if (auto_founding_) {
-      wait_reason_ = auto_founding_->end_round(now_ms_);
+      wait_reason_ = auto_founding_->end_join_round(now_ms_);
       if (wait_reason_.empty()) wait_reason_ = "the existing cluster";
       if (!last_problem_.empty())
         wait_reason_ += "; one reason: " + std::exchange(last_problem_, {});
@@ -133,29 +141,31 @@ class Joining {
     }
     if (attempts_ < kMaxAttempts) return;
     std::string addr_list;
-    for (const std::string& addr : addrs_) addr_list += (addr_list.empty() ? "" : ", ") + addr;
-    failure_ = "this node could not join the cluster, after " + std::to_string(kMaxAttempts) +
-               " attempts at " + addr_list + ": " + last_problem_ +
-               ". Check that a member listens there (its --internal-addr), and that the cluster "
-               "has a leader (seshat status)";
+    for (const std::string& addr : member_addrs_)
+      addr_list += (addr_list.empty() ? "" : ", ") + addr;
+    fatal_error_ =
+        "this node could not join the cluster, after " + std::to_string(kMaxAttempts) +
+        " attempts at " + addr_list + ": " + last_problem_ +
+        ". Check that a member listens there (its --internal-addr), and that the cluster "
+        "has a leader (seshat status)";
   }
 
-  std::vector<std::string> addrs_;  // addresses of the known members
+  std::vector<std::string> member_addrs_;  // addresses of the known members
   SendRpc send_rpc_;
   std::optional<AutoFounding> auto_founding_;
   std::string wait_reason_ = "the other nodes";
-  Hello hello_;
+  Hello own_hello_;
   std::uint64_t now_ms_ = 0;
   std::uint64_t next_attempt_ms_ = 0;
   std::size_t attempts_ = 0;
-  std::size_t tried_addr_count_ = 0;  // how many of addrs_ were asked in this attempt
+  std::size_t tried_addr_count_ = 0;  // how many of member_addrs_ were asked in this attempt
   std::size_t redirects_ = 0;         // redirects followed in this attempt
   // The shard map from the reply to the join request.
-  ShardMap map_;
+  ShardMap shard_map_;
   bool is_request_in_flight_ = false;
   std::string last_problem_;
   std::optional<ClusterMembership> membership_;
-  std::optional<std::string> failure_;
+  std::optional<std::string> fatal_error_;
 };
 
 }  // namespace seshat

@@ -2,10 +2,10 @@
 // seshat/cluster/membership.hpp - which nodes are members, which may vote, and which are refused.
 //
 //   initial_members ─┐
-//   handshakes ──────┼──> Membership ──> why_refused(hello): whether to accept a peer
+//   handshakes ──────┼──> Membership ──> why_peer_is_refused(hello): whether to accept a peer
 //   system group ────┘              ├──> may_vote(): a node without data may have voted before
 //                                   ├──> membership_proposal(): the next record of the system group
-//                                   └──> roles(): voters and learners of every group
+//                                   └──> desired_configuration(): voters and learners of every group
 //
 // The record contains the desired state. The leader of each group changes Raft's configuration to
 // match it (cluster/cluster_changes.hpp):
@@ -43,13 +43,13 @@ namespace seshat {
 class Membership {
  public:
   // This node's handshake message, plus whether the node started with neither a log nor a vote.
-  struct Self : Hello {
+  struct LocalNodeInfo : Hello {
     bool started_empty = false;
   };
 
   // Creates the membership state of the node `self`. `addresses` is cluster.initial_members,
   // including this node, or is empty on a joining node.
-  Membership(Self self, std::map<NodeId, std::string> addresses) : self_(std::move(self)) {
+  Membership(LocalNodeInfo self, std::map<NodeId, std::string> addresses) : self_(std::move(self)) {
     set_founders(std::move(addresses));
   }
 
@@ -58,13 +58,13 @@ class Membership {
                     std::map<NodeId, std::uint64_t> incarnations = {}) {
     founder_incarnations_ = std::move(incarnations);
     is_joiner_ = !addresses.contains(self_.node_id);
-    set_addresses(std::move(addresses));
+    set_initial_members(std::move(addresses));
   }
 
   // Keeps this node's recorded address ("a.example.com") if its current address is only the short
   // form ("a"), which peers may not resolve. Call it if the address was guessed from the host name.
   void keep_qualified_addr() {
-    const std::string recorded = addr(self_.node_id);
+    const std::string recorded = peer_addr(self_.node_id);
     const std::optional<HostPort> before = split_address(recorded);
     const std::optional<HostPort> now = split_address(self_.addr);
     if (before && now && before->port == now->port && before->host.starts_with(now->host + "."))
@@ -73,9 +73,9 @@ class Membership {
 
   // ---- handshakes
   // Returns the handshake message that describes this node to its peers.
-  [[nodiscard]] Hello hello(bool log_is_empty, bool voted_for_another) const;
+  [[nodiscard]] Hello make_hello(bool log_is_empty, bool voted_for_another) const;
   // Returns why a peer must be refused and how to fix that, or nullopt to accept the peer.
-  [[nodiscard]] std::optional<std::string> why_refused(const Hello& hello) const;
+  [[nodiscard]] std::optional<std::string> why_peer_is_refused(const Hello& hello) const;
   // Returns whether the sender of `hello` was removed and still has its old data directory.
   [[nodiscard]] bool was_removed(const Hello& hello) const {
     if (is_fenced(hello.incarnation)) return true;
@@ -88,42 +88,43 @@ class Membership {
   [[nodiscard]] bool is_fenced(std::uint64_t incarnation) const {
     return std::ranges::count(fenced_incarnations_, incarnation) != 0;
   }
-  void set_map(const ShardMap& map) {
+  void apply_shard_map(const ShardMap& map) {
     fenced_incarnations_ = map.fenced;
-    self_.shards = founding_shards(map);
-    set_addresses(initial_members_);
+    self_.shards = initial_shard_count(map);
+    set_initial_members(initial_members_);
   }
   // Returns whether `peer` has joined so recently that this node does not list it yet. The evidence
   // is that the peer knows the cluster id, which it can only have learned from a member.
   [[nodiscard]] bool has_just_joined(const Hello& peer) const {
-    return is_of_this_cluster(peer) && !was_removed(peer) && !members().contains(peer.node_id);
+    return is_from_this_cluster(peer) && !was_removed(peer) &&
+           !member_addrs().contains(peer.node_id);
   }
   // Returns whether the peer's membership record is from before this node joined. Two nodes that
   // join at the same time refuse each other until they have received the newer record.
   [[nodiscard]] bool is_unaware_of_our_join(const Hello& peer) const {
-    return is_of_this_cluster(peer) && peer.membership_version < version_at_join_;
+    return is_from_this_cluster(peer) && peer.membership_version < version_at_join_;
   }
   // Records that this node has accepted the peer that sent `hello`.
-  void note_peer(const Hello& hello) {
+  void on_peer_accepted(const Hello& hello) {
     peer_hellos_[hello.node_id] = hello;
     reset_silence_timer(hello);
   }
   // Records that the peer that sent `hello` has refused this node.
-  void note_refusal(const Hello& hello);
+  void on_refused_by_peer(const Hello& hello);
   // Records that the peer `id` has accepted this node.
-  void note_acceptance(NodeId id) { refusing_peers_.erase(id); }
+  void on_accepted_by_peer(NodeId id) { refusing_peers_.erase(id); }
   void forget_peer(NodeId id) { peer_hellos_.erase(id); }
   // Forgets peers that have been silent for some seconds. Otherwise a misconfigured founder would
   // keep the others from founding the cluster even after it was stopped. Call it once a second on a
   // node without a log or a vote.
   void forget_silent_peers(const std::function<bool(NodeId)>& is_connected);
   // Returns whether peer `id` was last accepted with the data directory id `incarnation`.
-  [[nodiscard]] bool is_peer(NodeId id, std::uint64_t incarnation) const {
+  [[nodiscard]] bool has_peer_incarnation(NodeId id, std::uint64_t incarnation) const {
     const auto found = peer_hellos_.find(id);
     return found != peer_hellos_.end() && found->second.incarnation == incarnation;
   }
   // Returns the last accepted handshake of peer `id`, or nullopt if there is none.
-  [[nodiscard]] std::optional<Hello> peer(NodeId id) const {
+  [[nodiscard]] std::optional<Hello> peer_hello(NodeId id) const {
     const auto found = peer_hellos_.find(id);
     return found == peer_hellos_.end() ? std::nullopt : std::optional(found->second);
   }
@@ -152,14 +153,14 @@ class Membership {
 
   // ---- members
   // Returns the peer addresses of all members that are not removed, including this node.
-  [[nodiscard]] std::map<NodeId, std::string> members() const;
-  [[nodiscard]] std::optional<MemberState> state(NodeId id) const {
+  [[nodiscard]] std::map<NodeId, std::string> member_addrs() const;
+  [[nodiscard]] std::optional<MemberState> member_state(NodeId id) const {
     if (!record_) return std::nullopt;
     const auto member = record_->members.find(id);
     return member == record_->members.end() ? std::nullopt : std::optional(member->second.state);
   }
   // Returns the voters and learners that the groups should have according to the membership record.
-  [[nodiscard]] raft::Configuration roles() const;
+  [[nodiscard]] raft::Configuration desired_configuration() const;
   // Returns whether every founder has started, or is being removed.
   [[nodiscard]] bool has_seen_all_founders() const {
     return record_ && std::ranges::none_of(record_->members, [](const auto& member) {
@@ -173,14 +174,14 @@ class Membership {
     });
   }
   // Returns the reply to a node that asks to join. Call it on the leader of the system group.
-  [[nodiscard]] CallReply answer_join(const Hello& hello) const;
+  [[nodiscard]] CallReply make_join_reply(const Hello& hello) const;
   // Returns a copy of the membership record with the sender of `hello` added as a learner. Returns
   // nullopt if the sender is already a member.
-  [[nodiscard]] std::optional<ClusterMembership> with_new_member(const Hello& hello,
-                                                                 std::uint64_t time_ms) const;
+  [[nodiscard]] std::optional<ClusterMembership> record_with_new_member(
+      const Hello& hello, std::uint64_t time_ms) const;
   // Returns a copy of the membership record in which member `id` has `state`.
-  [[nodiscard]] ClusterMembership with_state(NodeId id, MemberState state,
-                                             std::uint64_t time_ms) const;
+  [[nodiscard]] ClusterMembership record_with_member_state(NodeId id, MemberState state,
+                                                           std::uint64_t time_ms) const;
   // Takes the cluster id and the peers from the reply to a successful join request. This node uses
   // them until the membership record arrives through the log.
   void on_join_accepted(const ClusterMembership& membership);
@@ -193,7 +194,7 @@ class Membership {
   // once had data. Returns nullopt if there is no such peer, or once a membership record exists.
   [[nodiscard]] std::optional<NodeId> vote_blocked_by() const;
   // Returns whether the membership record lists this node with its current data directory.
-  [[nodiscard]] bool is_listed() const {
+  [[nodiscard]] bool is_self_listed() const {
     if (!record_) return false;
     const auto member = record_->members.find(self_.node_id);
     return member != record_->members.end() && member->second.state != MemberState::kRemoved &&
@@ -201,7 +202,7 @@ class Membership {
   }
   // Returns whether this node has lost its data: the membership record lists its node id with a
   // different data directory.
-  [[nodiscard]] bool was_wiped() const {
+  [[nodiscard]] bool has_lost_own_data() const {
     if (!record_) return false;
     const auto member = record_->members.find(self_.node_id);
     return member != record_->members.end() && member->second.incarnation != 0 &&
@@ -210,8 +211,8 @@ class Membership {
 
   // ---- addresses
   // Returns the address at which node `id` accepts peers, or "" if it is unknown.
-  [[nodiscard]] std::string addr(NodeId id) const {
-    const auto known = members();
+  [[nodiscard]] std::string peer_addr(NodeId id) const {
+    const auto known = member_addrs();
     const auto found = known.find(id);
     return found == known.end() ? std::string() : found->second;
   }
@@ -230,7 +231,7 @@ class Membership {
   [[nodiscard]] const std::map<NodeId, std::string>& initial_members() const {
     return initial_members_;
   }
-  [[nodiscard]] const Self& self() const { return self_; }
+  [[nodiscard]] const LocalNodeInfo& self() const { return self_; }
   // Returns the cluster's id as 32 hex digits, or "" if it is not known yet.
   [[nodiscard]] const std::string& cluster_id() const { return self_.cluster_id; }
 
@@ -239,7 +240,7 @@ class Membership {
     return hello.shards != 0 && self_.shards != 0 && hello.shards != self_.shards;
   }
   // Sets the initial members and their addresses, and updates their hash for the handshake.
-  void set_addresses(std::map<NodeId, std::string> addresses) {
+  void set_initial_members(std::map<NodeId, std::string> addresses) {
     initial_members_ = std::move(addresses);
     self_.members_hash = founders_hash(initial_members_, self_.shards);
   }
@@ -286,16 +287,16 @@ class Membership {
   [[nodiscard]] std::optional<CallReply> check_address_conflict(const Hello& hello) const;
   // Returns an error text if the sender of `hello` belongs to another cluster, otherwise nullopt.
   [[nodiscard]] std::optional<std::string> why_other_cluster(const Hello& hello) const;
-  [[nodiscard]] bool is_of_this_cluster(const Hello& hello) const {
+  [[nodiscard]] bool is_from_this_cluster(const Hello& hello) const {
     return !hello.cluster_id.empty() && hello.cluster_id == self_.cluster_id;
   }
   // Returns whether the peer has data of the old cluster that `seshat recover` has replaced.
-  [[nodiscard]] bool is_of_replaced_cluster(const Hello& hello) const {
+  [[nodiscard]] bool is_from_replaced_cluster(const Hello& hello) const {
     return record_ && !hello.cluster_id.empty() && hello.cluster_id == record_->recovered_from;
   }
   // Returns whether the peer has a newer membership record of this cluster. Such a peer skips the
   // membership checks: a leader has accepted it, and this node may need to get the record from it.
-  [[nodiscard]] bool has_newer_record(const Hello& hello) const {
+  [[nodiscard]] bool peer_has_newer_record(const Hello& hello) const {
     const std::uint64_t ours = record_ ? record_->membership_version : 0;
     return hello.membership_version > ours && !why_other_cluster(hello);
   }
@@ -311,7 +312,7 @@ class Membership {
   }
 
   // This node's own identity and addresses.
-  Self self_;
+  LocalNodeInfo self_;
   bool is_joiner_ = false;             // this node joins a cluster instead of founding it
   std::uint64_t version_at_join_ = 0;  // the membership version at which this process joined
   std::map<NodeId, std::string> initial_members_;
@@ -331,7 +332,7 @@ class Membership {
 // Bodies
 // =================================================================================================
 
-inline Hello Membership::hello(bool log_is_empty, bool voted_for_another) const {
+inline Hello Membership::make_hello(bool log_is_empty, bool voted_for_another) const {
   Hello hello = self_;
   // A node that has voted only for itself still counts as empty. Otherwise a founder that restarts
   // after a failed election would keep the other founders from voting.
@@ -341,36 +342,36 @@ inline Hello Membership::hello(bool log_is_empty, bool voted_for_another) const 
   return hello;
 }
 
-inline std::optional<std::string> Membership::why_refused(const Hello& hello) const {
+inline std::optional<std::string> Membership::why_peer_is_refused(const Hello& hello) const {
   const std::string node_name = "node " + std::to_string(hello.node_id.value);
-  if (hello.min_protocol_version > kProtocolVersion ||
+  if (hello.min_protocol_version > kMaxProtocolVersion ||
       hello.max_protocol_version < kMinProtocolVersion) {
     return node_name + " speaks peer protocol " + std::to_string(hello.min_protocol_version) +
            " to " + std::to_string(hello.max_protocol_version) + ", this node " +
-           std::to_string(kMinProtocolVersion) + " to " + std::to_string(kProtocolVersion) +
+           std::to_string(kMinProtocolVersion) + " to " + std::to_string(kMaxProtocolVersion) +
            ": use versions of seshat that are at most one release apart";
   }
   if (hello.node_id == self_.node_id) {
     return node_name + " has the same node.id as this node: give each node its own node.id";
   }
   if (has_different_shard_count(hello)) {
-    return node_name + " has " + shards_text(hello.shards) + ", this node " +
-           shards_text(self_.shards) +
+    return node_name + " has " + format_shard_count(hello.shards) + ", this node " +
+           format_shard_count(self_.shards) +
            ": give all founders the same cluster.shards, and an empty data directory to those "
            "that had another number";
   }
-  if (has_newer_record(hello)) return std::nullopt;
+  if (peer_has_newer_record(hello)) return std::nullopt;
   if (was_removed(hello)) {
     return node_name +
            " was removed from this cluster: to return, it must join with an empty data directory " +
            "(seshat join)";
   }
-  if (is_of_replaced_cluster(hello)) {
+  if (is_from_replaced_cluster(hello)) {
     return node_name + " has the data of cluster " + hello.cluster_id +
            ", which lost its majority and was replaced by this cluster (seshat recover): start " +
            "it with an empty data directory, and let it join (seshat join)";
   }
-  if (!members().contains(hello.node_id)) {
+  if (!member_addrs().contains(hello.node_id)) {
     return node_name + " is not a member of this cluster: let it join (seshat join), or check " +
            "cluster.initial_members";
   }
@@ -407,10 +408,10 @@ inline std::optional<std::string> Membership::why_other_cluster(const Hello& hel
 
 // Records that a peer has refused this node, which usually means that this node has lost its data.
 // Ignores the refusal if the peer has no data and merely has a different list of founders.
-inline void Membership::note_refusal(const Hello& hello) {
+inline void Membership::on_refused_by_peer(const Hello& hello) {
   const bool founds_another =
       hello.empty && hello.cluster_id.empty() && hello.members_hash != self_.members_hash;
-  if (founds_another) return note_acceptance(hello.node_id);
+  if (founds_another) return on_accepted_by_peer(hello.node_id);
   refusing_peers_.insert(hello.node_id);
   reset_silence_timer(hello);
 }
@@ -447,7 +448,7 @@ inline std::optional<ClusterMembership> Membership::membership_proposal(
     const auto peer = peer_hellos_.find(id);
     const bool is_self = id == self_.node_id;
     if ((!is_self && peer == peer_hellos_.end()) || info.state == MemberState::kRemoved) continue;
-    const Hello known = is_self ? hello(false, false) : peer->second;
+    const Hello known = is_self ? make_hello(false, false) : peer->second;
     if (info.incarnation != 0 && info.incarnation != known.incarnation) continue;
     copy_from_hello(known, info);
   }
@@ -469,14 +470,14 @@ inline std::optional<ClusterMembership> Membership::upgraded_record(
   }
   if (version <= cluster_version()) return std::nullopt;
   ClusterMembership next = *record_;
-  next.version = record_version_in(version);
+  next.version = record_format_version(version);
   ++next.membership_version;
   return next;
 }
 
 // ---- Members ------------------------------------------------------------------------------------
 
-inline std::map<NodeId, std::string> Membership::members() const {
+inline std::map<NodeId, std::string> Membership::member_addrs() const {
   std::map<NodeId, std::string> members;
   if (!record_) {
     members = initial_members_;
@@ -486,12 +487,12 @@ inline std::map<NodeId, std::string> Membership::members() const {
     }
   }
   for (const auto& [id, hello] : peer_hellos_) {
-    if (has_newer_record(hello) && !hello.addr.empty()) members[id] = hello.addr;
+    if (peer_has_newer_record(hello) && !hello.addr.empty()) members[id] = hello.addr;
   }
   return members;
 }
 
-inline raft::Configuration Membership::roles() const {
+inline raft::Configuration Membership::desired_configuration() const {
   raft::Configuration roles;
   if (!record_) return roles;
   for (const auto& [id, info] : record_->members) {
@@ -521,7 +522,7 @@ inline std::optional<CallReply> Membership::check_address_conflict(const Hello& 
   return std::nullopt;
 }
 
-inline CallReply Membership::answer_join(const Hello& hello) const {
+inline CallReply Membership::make_join_reply(const Hello& hello) const {
   const std::string node_name = "node " + std::to_string(hello.node_id.value);
   if (!record_) return {CallStatus::kNotReady, "the cluster is still being founded"};
   if (!hello.cluster_id.empty() && hello.cluster_id != record_->cluster_id) {
@@ -549,8 +550,8 @@ inline CallReply Membership::answer_join(const Hello& hello) const {
   if (auto problem = why_release_too_old(hello)) return {CallStatus::kRefused, *std::move(problem)};
   if (has_different_shard_count(hello)) {
     return {.status = CallStatus::kRefused,
-            .reason = "the cluster has " + shards_text(self_.shards) + ", but " + node_name +
-                      " has " + shards_text(hello.shards) +
+            .reason = "the cluster has " + format_shard_count(self_.shards) + ", but " + node_name +
+                      " has " + format_shard_count(hello.shards) +
                       ": start it with the same version of seshat, and "
                       "with an empty node.data_dir"};
   }
@@ -570,8 +571,8 @@ inline CallReply Membership::answer_join(const Hello& hello) const {
   return {.status = CallStatus::kAccepted, .membership = record_};
 }
 
-inline std::optional<ClusterMembership> Membership::with_new_member(const Hello& hello,
-                                                                    std::uint64_t time_ms) const {
+inline std::optional<ClusterMembership> Membership::record_with_new_member(
+    const Hello& hello, std::uint64_t time_ms) const {
   const auto member = record_->members.find(hello.node_id);
   if (member != record_->members.end() && member->second.state != MemberState::kRemoved) {
     return std::nullopt;
@@ -587,8 +588,8 @@ inline std::optional<ClusterMembership> Membership::with_new_member(const Hello&
   return next;
 }
 
-inline ClusterMembership Membership::with_state(NodeId id, MemberState state,
-                                                std::uint64_t time_ms) const {
+inline ClusterMembership Membership::record_with_member_state(NodeId id, MemberState state,
+                                                              std::uint64_t time_ms) const {
   ClusterMembership next = *record_;
   NodeInfo& info = next.members.at(id);
   const bool votes = info.state == MemberState::kActive || state == MemberState::kActive;
@@ -607,7 +608,7 @@ inline void Membership::on_join_accepted(const ClusterMembership& membership) {
     if (info.state != MemberState::kRemoved) addresses[id] = info.addr;
   }
   addresses[self_.node_id] = self_.addr;
-  set_addresses(std::move(addresses));
+  set_initial_members(std::move(addresses));
 }
 
 // ---- Voting -------------------------------------------------------------------------------------

@@ -11,7 +11,7 @@
 //
 // Guarantees: The messages of each source keep their order.
 // Bounds:     A message waits for kMaxWaitMs at most, because the other one may be lost. If more
-//             than kMaxBytes wait, the oldest ones stop waiting.
+//             than kMaxQueuedBytes wait, the oldest ones stop waiting.
 // Threads:    the loop.
 #ifndef SESHAT_CLUSTER_MESSAGE_ORDER_HPP
 #define SESHAT_CLUSTER_MESSAGE_ORDER_HPP
@@ -33,22 +33,23 @@ namespace seshat {
 
 // Restores the order of Pub/Sub messages that arrive by different paths: directly from another
 // node, or through a Raft log.
-class MessageOrder {
+class MessageReorderBuffer {
  public:
   // How long a message waits for its predecessor, which may have been lost.
   static constexpr std::uint64_t kMaxWaitMs = 2'000;
   // If the waiting messages exceed this total size, the oldest ones stop waiting.
-  static constexpr std::size_t kMaxBytes = 16 << 20;
+  static constexpr std::size_t kMaxQueuedBytes = 16 << 20;
 
   using Deliver =
       std::function<void(bool is_sharded, std::string_view channel, std::string_view text)>;
 
-  MessageOrder(const Clock& clock, Deliver deliver) : clock_(clock), deliver_(std::move(deliver)) {}
+  MessageReorderBuffer(const Clock& clock, Deliver deliver)
+      : clock_(clock), deliver_(std::move(deliver)) {}
 
   // Accepts message `id`, which must be delivered after message `predecessor`. Returns true if the caller
-  // must deliver the message now. Otherwise queues the message for release().
-  [[nodiscard]] bool admit(MessageId id, MessageId predecessor, bool is_sharded,
-                           std::string_view channel, std::string_view text) {
+  // must deliver the message now. Otherwise queues the message for deliver_ready_messages().
+  [[nodiscard]] bool admit_or_queue(MessageId id, MessageId predecessor, bool is_sharded,
+                                    std::string_view channel, std::string_view text) {
     Source& source = sources_[id.source];
     if (source.queue.empty() && is_handled(predecessor)) {
       mark_handled(id);
@@ -57,7 +58,7 @@ class MessageOrder {
     source.queue.push_back({id.number, predecessor, clock_.now_ms() + kMaxWaitMs, is_sharded,
                             std::string(channel), std::string(text)});
     queued_bytes_ += source.queue.back().size_bytes();
-    may_release_ = may_release_ || queued_bytes_ > kMaxBytes;
+    may_have_ready_messages_ = may_have_ready_messages_ || queued_bytes_ > kMaxQueuedBytes;
     return false;
   }
   // Marks message `id` and all earlier messages of its source as handled. This unblocks the
@@ -65,23 +66,23 @@ class MessageOrder {
   void mark_handled(MessageId id) {
     std::uint64_t& last_handled_number = sources_[id.source].last_handled_number;
     last_handled_number = std::max(last_handled_number, id.number);
-    may_release_ = queued_bytes_ != 0;
+    may_have_ready_messages_ = queued_bytes_ != 0;
   }
 
-  // Returns whether release() may have messages to deliver now. Timeouts are not considered, so
-  // release() must also be called periodically.
-  [[nodiscard]] bool may_release() const { return may_release_; }
+  // Returns whether deliver_ready_messages() may have messages to deliver now. Timeouts are not considered, so
+  // deliver_ready_messages() must also be called periodically.
+  [[nodiscard]] bool may_have_ready_messages() const { return may_have_ready_messages_; }
   // Delivers the messages that need not wait any more.
-  void release() {
+  void deliver_ready_messages() {
     while (queued_bytes_ != 0 && (deliver_unblocked() || unblock_oldest_message())) {
     }
-    may_release_ = false;
+    may_have_ready_messages_ = false;
   }
   // Delivers the waiting messages of `node` and forgets its sequence numbers. If the node restarts,
   // it numbers its messages from 1 again.
-  void forget(NodeId node) {
+  void flush_and_forget_node(NodeId node) {
     Source& source = sources_[node];
-    while (!source.queue.empty()) deliver_first(node, source);
+    while (!source.queue.empty()) deliver_queue_head(node, source);
     sources_.erase(node);
   }
 
@@ -115,7 +116,7 @@ class MessageOrder {
                                        id.number == found->second.lost_message_number);
   }
   // Removes the first waiting message from the queue of `source`, and delivers it.
-  void deliver_first(NodeId node, Source& source) {
+  void deliver_queue_head(NodeId node, Source& source) {
     const WaitingMessage first = std::move(source.queue.front());
     source.queue.pop_front();
     queued_bytes_ -= first.size_bytes();
@@ -127,12 +128,12 @@ class MessageOrder {
     const std::size_t before_bytes = queued_bytes_;
     for (auto& [node, source] : sources_) {
       while (!source.queue.empty() && is_handled(source.queue.front().predecessor)) {
-        deliver_first(node, source);
+        deliver_queue_head(node, source);
       }
     }
     return queued_bytes_ != before_bytes;
   }
-  // Unblocks the oldest waiting message if it has timed out or the queues exceed kMaxBytes. Returns
+  // Unblocks the oldest waiting message if it has timed out or the queues exceed kMaxQueuedBytes. Returns
   // whether a message was unblocked.
   bool unblock_oldest_message() {
     const WaitingMessage* oldest = nullptr;
@@ -142,7 +143,7 @@ class MessageOrder {
       if (oldest == nullptr || first.deadline_ms < oldest->deadline_ms) oldest = &first;
     }
     if (oldest == nullptr) return false;
-    if (clock_.now_ms() < oldest->deadline_ms && queued_bytes_ <= kMaxBytes) return false;
+    if (clock_.now_ms() < oldest->deadline_ms && queued_bytes_ <= kMaxQueuedBytes) return false;
     sources_[oldest->predecessor.source].lost_message_number = oldest->predecessor.number;
     return true;
   }
@@ -152,8 +153,8 @@ class MessageOrder {
   // The waiting messages and delivery progress of each publisher.
   std::map<NodeId, Source> sources_;
   std::size_t queued_bytes_ = 0;
-  // Whether release() may find queued messages that can be delivered now.
-  bool may_release_ = false;
+  // Whether deliver_ready_messages() may find queued messages that can be delivered now.
+  bool may_have_ready_messages_ = false;
 };
 
 }  // namespace seshat

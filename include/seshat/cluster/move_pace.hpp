@@ -26,25 +26,26 @@ struct ClientActivity {
 };
 
 // Throttles a key migration between shards, by client latency or to a fixed rate.
-class MovePace {
+class MoveThrottle {
  public:
   // Counts bytes that the key migration has sent, for the fixed rate limit of must_pause().
-  void count_bytes(std::uint64_t size_bytes) { bytes_since_rate_check_ += size_bytes; }
+  void record_sent_bytes(std::uint64_t size_bytes) { bytes_since_rate_check_ += size_bytes; }
   // Counts a log entry of the key migration itself, so that it is not mistaken for client traffic.
-  void count_own_entry() { ++own_entry_count_; }
+  void record_move_entry() { ++move_entry_count_; }
 
   // Returns whether the key migration must wait before it copies more data. `mb_per_sec` is a fixed
   // rate limit, or 0 to adapt to client load. activity() must return the current ClientActivity.
   template <class Activity>
   [[nodiscard]] bool must_pause(std::uint64_t now_ms, std::uint64_t mb_per_sec, Activity activity) {
-    if (mb_per_sec != 0) return exceeds_rate(now_ms * 1000, mb_per_sec);
+    if (mb_per_sec != 0) return exceeds_rate_limit(now_ms * 1000, mb_per_sec);
     bytes_since_rate_check_ = 0;
     if (now_ms < period_end_ms_) return is_paused_;
 
     const PeriodTraffic ended = end_period(now_ms, activity());
-    (is_paused_ ? pause_traffic_ : work_traffic_).add(ended);
-    is_paused_ = !is_paused_ && (work_traffic_.has_clients() || pause_traffic_.has_clients());
-    period_end_ms_ = now_ms + (is_paused_ ? pause_ms(ended.duration_ms) : kWorkPeriodMs);
+    (is_paused_ ? traffic_while_paused_ : traffic_while_copying_).add(ended);
+    is_paused_ = !is_paused_ &&
+                 (traffic_while_copying_.has_clients() || traffic_while_paused_.has_clients());
+    period_end_ms_ = now_ms + (is_paused_ ? next_pause_ms(ended.duration_ms) : kWorkPeriodMs);
     return is_paused_;
   }
 
@@ -85,7 +86,7 @@ class MovePace {
     const ClientActivity began = std::exchange(activity_at_period_begin_, now).value_or(now);
     const std::uint64_t began_ms = std::exchange(period_begin_ms_, now_ms).value_or(now_ms);
     return {since(began_ms, now_ms),
-            since(began.requests + std::exchange(own_entry_count_, 0), now.requests),
+            since(began.requests + std::exchange(move_entry_count_, 0), now.requests),
             since(began.replies, now.replies), since(began.latency_us, now.latency_us)};
   }
 
@@ -96,21 +97,21 @@ class MovePace {
     // This value is added to both request rates to damp noise, because the periods are too short to
     // measure lower rates.
     constexpr double kNoiseRequestsPerSec = 50;
-    return std::min(pause_traffic_.round_trip_us() / work_traffic_.round_trip_us(),
-                    (work_traffic_.requests_per_second() + kNoiseRequestsPerSec) /
-                        (pause_traffic_.requests_per_second() + kNoiseRequestsPerSec));
+    return std::min(traffic_while_paused_.round_trip_us() / traffic_while_copying_.round_trip_us(),
+                    (traffic_while_copying_.requests_per_second() + kNoiseRequestsPerSec) /
+                        (traffic_while_paused_.requests_per_second() + kNoiseRequestsPerSec));
   }
 
   // Returns how long to pause so that clients keep kTargetClientSpeed of their speed. The pause is never
   // 0, because the clients' undisturbed speed is measured during it.
-  [[nodiscard]] std::uint64_t pause_ms(double worked_ms) const {
+  [[nodiscard]] std::uint64_t next_pause_ms(double worked_ms) const {
     const double needed_ms =
         worked_ms * (kTargetClientSpeed - relative_client_speed()) / (1 - kTargetClientSpeed);
     return static_cast<std::uint64_t>(std::clamp(needed_ms, 50.0, 800.0));
   }
 
   // Returns whether the key move must pause to stay below `mb_per_sec`.
-  [[nodiscard]] bool exceeds_rate(std::uint64_t now_us, std::uint64_t mb_per_sec) {
+  [[nodiscard]] bool exceeds_rate_limit(std::uint64_t now_us, std::uint64_t mb_per_sec) {
     // A pause can end one tick too late. The sender may then exceed the rate to make up for at most
     // this much lost time.
     constexpr std::uint64_t kMaxCatchUpUs = 100'000;
@@ -128,14 +129,14 @@ class MovePace {
 
   bool is_paused_ = false;
   // State for adaptive pacing
-  PeriodTraffic work_traffic_;
-  PeriodTraffic pause_traffic_;
+  PeriodTraffic traffic_while_copying_;
+  PeriodTraffic traffic_while_paused_;
   std::optional<ClientActivity> activity_at_period_begin_;
   std::optional<std::uint64_t> period_begin_ms_;
   // When the current pause or period of copying ends.
   std::uint64_t period_end_ms_ = 0;
   // The number of log entries that the key migration itself has added in the current period.
-  std::uint64_t own_entry_count_ = 0;
+  std::uint64_t move_entry_count_ = 0;
   // State for pacing at a fixed rate
   std::uint64_t bytes_since_rate_check_ = 0;
   std::uint64_t resume_at_us_ = 0;

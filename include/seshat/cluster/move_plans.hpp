@@ -23,11 +23,12 @@ namespace seshat::move_plans {
 
 inline constexpr std::string_view kNothingToMove = "nothing has to move";
 // The first words of the two error messages that an operator can override with FORCE.
-inline constexpr std::string_view kDividesDatabase0 = "this divides database 0 among shards";
-inline constexpr std::string_view kSeparatesDatabases = "this puts databases into different shards";
+inline constexpr std::string_view kDividesDatabase0Error = "this divides database 0 among shards";
+inline constexpr std::string_view kSeparatesDatabasesError =
+    "this puts databases into different shards";
 
 // Returns the lowest group id that is neither in the map nor in `taken`.
-[[nodiscard]] inline GroupId unused_id(const ShardMap& map, std::set<GroupId> taken = {}) {
+[[nodiscard]] inline GroupId unused_group_id(const ShardMap& map, std::set<GroupId> taken = {}) {
   taken.merge(key_owning_groups(map));
   taken.insert(map.retired.begin(), map.retired.end());
   for (const GroupInfo& group : groups_of(map)) taken.insert(group.id);
@@ -38,7 +39,7 @@ inline constexpr std::string_view kSeparatesDatabases = "this puts databases int
 
 // Assigns exactly `keys` to group `id`. Group 1, which is on every node, is listed in `map.shards`
 // while it has keys, and otherwise in `map.other_groups`.
-inline void set_keys(ShardMap& map, GroupId id, const KeySet& keys, std::uint64_t epoch) {
+inline void set_shard_keys(ShardMap& map, GroupId id, const KeySet& keys, std::uint64_t epoch) {
   if (std::erase_if(map.other_groups, [&](const auto& group) { return group.id == id; }) != 0)
     map.shards.insert(map.shards.begin(), {id});
   const auto shard = std::ranges::find(map.shards, id, &GroupInfo::id);
@@ -67,15 +68,15 @@ namespace detail {
   for (const GroupInfo& shard : map.shards) {
     if (!shard.has_keys() && !shard.is_abandoned && !taken.contains(shard.id)) return shard.id;
   }
-  return unused_id(map, taken);
+  return unused_group_id(map, taken);
 }
 
 // Divides `count` key units (slots or databases), starting at `first`, evenly among `shards`. Each
 // shard keeps as many of its current units as possible. Units that change their shard are added to
 // `incoming_keys`, under the new shard's id.
-inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit count,
-                         const std::set<GroupId>& shards,
-                         std::map<GroupId, KeySet>& incoming_keys) {
+inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, KeyUnit count,
+                                 const std::set<GroupId>& shards,
+                                 std::map<GroupId, KeySet>& incoming_keys) {
   // How many more slots or databases each shard may own.
   std::map<GroupId, std::size_t> room;
   const auto start_of = [&](std::size_t i) {
@@ -104,7 +105,7 @@ inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit cou
     const ShardMap& map, const AdminRequest& request) {
   const RoutingTable routing(map);
   const auto slot_count = [](const GroupInfo& shard) {
-    return KeySet{shard.slots}.units().count();
+    return KeySet{shard.slots}.to_bitset().count();
   };
   std::set<GroupId> shards;
   if (request.keeps_database_0) shards = {std::ranges::max_element(map.shards, {}, slot_count)->id};
@@ -115,12 +116,13 @@ inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit cou
   }
   while (shards.size() < request.shards) shards.insert(spare_or_new_shard(map, shards));
   std::map<GroupId, KeySet> incoming_keys;
-  divide_units(routing, 0, kSlotCount, database_0_shards.empty() ? shards : database_0_shards,
-               incoming_keys);
+  distribute_key_units(routing, 0, kSlotCount,
+                       database_0_shards.empty() ? shards : database_0_shards, incoming_keys);
   if (request.keeps_database_0 && shards.size() > 1) shards.erase(*database_0_shards.begin());
   const auto round = static_cast<KeyUnit>(shards.size());
-  for (KeyUnit first = unit_of(1, 0); first < kKeyUnitCount; first += round)
-    divide_units(routing, first, std::min(round, kKeyUnitCount - first), shards, incoming_keys);
+  for (KeyUnit first = key_unit_of(1, 0); first < kKeyUnitCount; first += round)
+    distribute_key_units(routing, first, std::min(round, kKeyUnitCount - first), shards,
+                         incoming_keys);
   return incoming_keys;
 }
 
@@ -148,27 +150,28 @@ inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit cou
 }
 
 // Describes a reshard or move request in words, such as "reshard to 4 shards".
-[[nodiscard]] inline std::string goal_text(const AdminRequest& request) {
+[[nodiscard]] inline std::string describe_move_request(const AdminRequest& request) {
   if (request.action == AdminAction::kReshard)
-    return "reshard to " + shards_text(request.shards) +
+    return "reshard to " + format_shard_count(request.shards) +
            (request.keeps_database_0 ? ", with database 0 in one of them" : "");
-  return "move " + request.keys->text() +
+  return "move " + request.keys->to_string() +
          (request.shard == GroupId{} ? " to a new shard"
                                      : " to shard " + std::to_string(request.shard.value));
 }
 
 // Returns `map` with a plan of the key moves that `request` needs. The caller must set the map's
 // epoch and the plan's number.
-[[nodiscard]] inline Result<ShardMap> with_plan(ShardMap map, const AdminRequest& request) {
-  map.founding_shards = founding_shards(map);
-  for (std::uint32_t i = RoutingTable(map).databases(); i < kMaxDatabases; ++i)
+[[nodiscard]] inline Result<ShardMap> map_with_move_plan(ShardMap map,
+                                                         const AdminRequest& request) {
+  map.founding_shards = initial_shard_count(map);
+  for (std::uint32_t i = RoutingTable(map).database_count(); i < kMaxDatabases; ++i)
     map.shards.front().databases.push_back(i);
   const auto incoming_keys = incoming_keys_for(map, request);
   if (!incoming_keys) return incoming_keys.error();
-  map.plan = {.goal = goal_text(request)};
+  map.plan = {.goal = describe_move_request(request)};
   for (const auto& [to, keys] : *incoming_keys) {
     map.plan->targets.push_back({to, keys});
-    map.plan->total_units += static_cast<std::uint32_t>(keys.units().count());
+    map.plan->total_units += static_cast<std::uint32_t>(keys.to_bitset().count());
   }
   if (!is_valid(map))
     return Error{"all ids of shards are used up: restore a backup into a new cluster"};
@@ -176,13 +179,13 @@ inline void divide_units(const RoutingTable& routing, KeyUnit first, KeyUnit cou
 }
 
 // Returns whether the cluster has given up on shard `id`, because it had neither keys nor a leader.
-[[nodiscard]] inline bool is_abandoned(const ShardMap& map, GroupId id) {
+[[nodiscard]] inline bool is_shard_abandoned(const ShardMap& map, GroupId id) {
   const auto found = std::ranges::find(map.shards, id, &GroupInfo::id);
   return found != map.shards.end() && found->is_abandoned;
 }
 
 // Marks the plan as cancelled, and drops its remaining key moves.
-inline void cancel(MovePlan& plan) {
+inline void cancel_plan(MovePlan& plan) {
   plan.targets.clear();
   plan.is_cancelled = true;
 }
@@ -191,7 +194,7 @@ inline void cancel(MovePlan& plan) {
 inline void replace_target_shard(ShardMap& map, std::set<GroupId> unusable_shards) {
   unusable_shards.merge(key_owning_groups(map));
   const GroupId other = spare_or_new_shard(map, unusable_shards);
-  if (other.value >= kMaxGroups) return cancel(*map.plan);
+  if (other.value >= kMaxGroups) return cancel_plan(*map.plan);
   map.plan->targets.front().to = other;
 }
 
@@ -199,16 +202,16 @@ inline void replace_target_shard(ShardMap& map, std::set<GroupId> unusable_shard
 inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t epoch) {
   // The limit of `plan.failures`. Each failure halves the size of the next move, if its keys can be
   // split.
-  constexpr std::uint32_t kMaxHalvings = 10;
+  constexpr std::uint32_t kMaxMoveSizeHalvings = 10;
   Move& move = *map.move;
   MovePlan& plan = *map.plan;
   move.decision = has_moved ? Move::Decision::kMoved : Move::Decision::kCancelled;
-  plan.failures = has_moved ? plan.failures / 2 : std::min(plan.failures + 1, kMaxHalvings);
+  plan.failures = has_moved ? plan.failures / 2 : std::min(plan.failures + 1, kMaxMoveSizeHalvings);
   if (!has_moved) return;
-  set_keys(map, move.to, keys_of(map, move.to) + move.keys, epoch);
-  set_keys(map, move.from, keys_of(map, move.from) - move.keys, epoch);
+  set_shard_keys(map, move.to, keys_of(map, move.to) + move.keys, epoch);
+  set_shard_keys(map, move.from, keys_of(map, move.from) - move.keys, epoch);
   map.routing_epoch = epoch;
-  plan.moved_units += static_cast<std::uint32_t>(move.keys.units().count());
+  plan.moved_units += static_cast<std::uint32_t>(move.keys.to_bitset().count());
   KeySet& left = plan.targets.front().keys;
   left = left - move.keys;
   if (left.empty()) plan.targets.erase(plan.targets.begin());
@@ -218,15 +221,16 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
 
 // Returns the reply to a request to reshard, move keys or cancel moves. The reply names the plan
 // that fulfils the request, as in "plan 17". Returns nullopt if `map` must be changed first.
-[[nodiscard]] inline std::optional<CallReply> answer_to(const ShardMap& map,
-                                                        const AdminRequest& request) {
+[[nodiscard]] inline std::optional<CallReply> reply_for_move_request(const ShardMap& map,
+                                                                     const AdminRequest& request) {
   const bool cancels = request.action == AdminAction::kCancelMoves;
   if (request.action == AdminAction::kMove &&
       (!request.keys || request.keys->empty() || !request.keys->is_valid()))
     return CallReply{CallStatus::kRefused, "the request names no keys"};
-  if (is_moving(map)) {
+  if (has_pending_key_moves(map)) {
     if (cancels && !map.plan->targets.empty()) return std::nullopt;
-    if (cancels || (!map.plan->is_cancelled && map.plan->goal == detail::goal_text(request)))
+    if (cancels ||
+        (!map.plan->is_cancelled && map.plan->goal == detail::describe_move_request(request)))
       return CallReply{CallStatus::kAccepted, "plan " + std::to_string(map.plan->number)};
     return CallReply{CallStatus::kRefused,
                      "another change is under way (" + map.plan->goal +
@@ -235,12 +239,13 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
   if (cancels && map.plan && map.plan->is_cancelled)
     return CallReply{CallStatus::kAccepted, "plan " + std::to_string(map.plan->number)};
   if (cancels) return CallReply{CallStatus::kAccepted, "nothing is moving"};
-  const Result<ShardMap> next = detail::with_plan(map, request);
+  const Result<ShardMap> next = detail::map_with_move_plan(map, request);
   if (!next) return CallReply{CallStatus::kRefused, next.error().text};
-  if (!is_moving(*next)) return CallReply{CallStatus::kAccepted, std::string(kNothingToMove)};
+  if (!has_pending_key_moves(*next))
+    return CallReply{CallStatus::kAccepted, std::string(kNothingToMove)};
   if (request.force || key_scope_of(*next) <= key_scope_of(map)) return std::nullopt;
-  const std::string change(key_scope_of(*next) == KeyScope::Kind::kSlot ? kDividesDatabase0
-                                                                        : kSeparatesDatabases);
+  const std::string change(key_scope_of(*next) == KeyScope::Kind::kSlot ? kDividesDatabase0Error
+                                                                        : kSeparatesDatabasesError);
   return CallReply{
       CallStatus::kRefused,
       change + ", so that some commands will fail (docs/shards.md); FORCE does it anyway"};
@@ -250,9 +255,10 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
 // keys left to move.
 [[nodiscard]] inline Move next_move(const ShardMap& map) {
   const auto& [to, wanted] = map.plan->targets.front();
-  const KeyUnits candidate_units = (wanted.slots.empty() ? wanted : KeySet{wanted.slots}).units();
+  const KeyUnits candidate_units =
+      (wanted.slots.empty() ? wanted : KeySet{wanted.slots}).to_bitset();
   for (const GroupInfo& shard : map.shards) {
-    const KeyUnits units = candidate_units & shard.keys().units();
+    const KeyUnits units = candidate_units & shard.keys().to_bitset();
     if (units.none()) continue;
     const bool is_divisible = wanted.slots.empty() || key_scope_of(map) == KeyScope::Kind::kSlot;
     std::size_t left =
@@ -268,7 +274,7 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
   return {};
 }
 
-// The inputs of advance(): the cluster's state as the leader of the system group sees it.
+// The inputs of advance_plan(): the cluster's state as the leader of the system group sees it.
 struct LeaderView {
   std::uint64_t epoch = 0;              // the epoch (version) that the changed shard map will have
   std::optional<AdminRequest> request;  // an operator's pending request, if any
@@ -283,21 +289,21 @@ struct LeaderView {
 
 // Advances the resharding plan in `map` by one state transition, if possible. If a shard is added,
 // the caller must choose the new shard's replicas.
-inline void advance(ShardMap& map, const LeaderView& view) {
-  if (!view.request && !is_moving(map)) return;
+inline void advance_plan(ShardMap& map, const LeaderView& view) {
+  if (!view.request && !has_pending_key_moves(map)) return;
   const KeyScope::Kind rules = key_scope_of(map);
-  const bool is_requested = view.request && !answer_to(map, *view.request);
+  const bool is_requested = view.request && !reply_for_move_request(map, *view.request);
   if (is_requested && view.request->action == AdminAction::kCancelMoves) {
-    detail::cancel(*map.plan);
+    detail::cancel_plan(*map.plan);
   } else if (is_requested) {
-    map = *detail::with_plan(map, *view.request);
+    map = *detail::map_with_move_plan(map, *view.request);
     map.plan->number = view.epoch;
   } else if (map.move && map.move->decision == Move::Decision::kNone) {
     using State = MoveReport::State;
     const Move& move = *map.move;
     const bool is_reported = view.report.move == move.number;
     const State state = is_reported ? view.report.state : State::kCopying;
-    const bool is_wanted = !map.plan->is_cancelled && !detail::is_abandoned(map, move.to);
+    const bool is_wanted = !map.plan->is_cancelled && !detail::is_shard_abandoned(map, move.to);
     // Check that the node chosen to send the keys is reachable, and has reported on this move or
     // still leads the source shard. If its disk stalls, the node stops leading and may never learn
     // that it was chosen.
@@ -307,9 +313,10 @@ inline void advance(ShardMap& map, const LeaderView& view) {
       detail::commit_or_cancel_move(map, state == State::kComplete && is_wanted, view.epoch);
   } else if (map.move) {
     if (view.finished_move_number == map.move->number) map.move.reset();
-  } else if (is_moving(map) && view.unusable_shards.contains(map.plan->targets.front().to)) {
+  } else if (has_pending_key_moves(map) &&
+             view.unusable_shards.contains(map.plan->targets.front().to)) {
     detail::replace_target_shard(map, view.unusable_shards);
-  } else if (is_moving(map)) {
+  } else if (has_pending_key_moves(map)) {
     Move move = next_move(map);
     move.number = view.epoch;
     move.sender = view.leader_of(move.from);

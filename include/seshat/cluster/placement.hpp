@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/placement.hpp - where the replicas of placed shards are, and how they move.
 //
-//   1. The leader of the system group records where they should be    wanted_map()
+//   1. The leader of the system group records where they should be    desired_shard_map()
 //   2. The leader of a shard adds a new node as a learner             reconcile_members()
 //   3. When that has caught up, one joint change replaces the old     reconcile_members()
 //      voter. A leader that is replaced hands over first.
-//   4. The leader reports the committed members to all nodes          add_to(), heard()
+//   4. The leader reports the committed members to all nodes          add_shard_state_to(), on_peer_status()
 //   5. The old node sees that it was removed, and deletes its keys    is_removed()
 //
 // Every node has a Replica object for every shard. Where the node is no member, the object is empty
 // and gets no messages. The reports of step 4 tell such a node where to send requests.
 //
-// If the majority of a shard is lost for good, an operator lets its last replica recover(). The map
+// If the majority of a shard is lost for good, an operator lets its last replica recover_shard(). The map
 // first fences the lost nodes, and names one survivor. Only then does that node continue alone.
 //
 // Guarantees: A node counts as removed from a shard only if a leader has committed that, at or after
@@ -52,7 +52,7 @@ namespace seshat {
 class Placement {
  public:
   // The node's components and settings that Placement depends on.
-  struct Environment {
+  struct Dependencies {
     const Membership& membership;
     const RoutingTable& routing;
     const Clock& clock;
@@ -71,36 +71,38 @@ class Placement {
     std::optional<AdminRequest> moves = {};  // a request to reshard, move keys or cancel moves
   };
 
-  explicit Placement(Environment environment)
-      : environment_(std::move(environment)), preferred_leaders_(environment_.status_of) {}
+  explicit Placement(Dependencies environment)
+      : dependencies_(std::move(environment)), preferred_leaders_(dependencies_.status_of) {}
 
   // Registers this node's Replica object of a group. Call it for each group in the shard map.
-  void add(Replica& replica) {
+  void add_replica(Replica& replica) {
     replicas_[replica.group()] = &replica;
     if (!replica.is_placed()) return;
     shards_by_id_.at(replica.group().value) = &shards_.emplace_back();
     shards_.back().replica = &replica;
-    shards_.back().had_leader_at_ms = environment_.clock.now_ms();
+    shards_.back().had_leader_at_ms = dependencies_.clock.now_ms();
   }
 
   // ---- the map
-  void set_map(std::optional<ShardMap> map) { map_ = std::move(map); }
-  [[nodiscard]] const std::optional<ShardMap>& map() const { return map_; }
-  // Returns the desired shard map, which the system group's leader proposes if map() differs.
-  [[nodiscard]] ShardMap wanted_map(const Overrides& overrides) const;
+  void set_shard_map(std::optional<ShardMap> map) { shard_map_ = std::move(map); }
+  [[nodiscard]] const std::optional<ShardMap>& shard_map() const { return shard_map_; }
+  // Returns the desired shard map, which the system group's leader proposes if shard_map() differs.
+  [[nodiscard]] ShardMap desired_shard_map(const Overrides& overrides) const;
   // Returns the entry for `shard` in the shard map, or null if no map is recorded yet.
-  [[nodiscard]] const GroupInfo* map_entry(GroupId shard) const {
-    return map_ ? &*std::ranges::find(map_->shards, shard, &GroupInfo::id) : nullptr;
+  [[nodiscard]] const GroupInfo* shard_map_entry(GroupId shard) const {
+    return shard_map_ ? &*std::ranges::find(shard_map_->shards, shard, &GroupInfo::id) : nullptr;
   }
-  [[nodiscard]] bool is_leaving(NodeId node) const { return map_ && has(map_->leaving, node); }
+  [[nodiscard]] bool is_leaving(NodeId node) const {
+    return shard_map_ && contains_node(shard_map_->leaving, node);
+  }
   // Returns the shards that still have `node` as a member, or whose leader may still add it. Call
   // it on the leader of the system group.
-  [[nodiscard]] std::vector<GroupId> shards_on(NodeId node) const {
+  [[nodiscard]] std::vector<GroupId> shards_on_node(NodeId node) const {
     std::vector<GroupId> found;
-    for (const Shard& shard : shards_) {
-      if (map_ && map_entry(shard.id())->is_abandoned) continue;
-      const bool is_gone = map_ && has_current_report(shard) && !shard.members.has(node) &&
-                           !has(map_entry(shard.id())->replicas, node);
+    for (const ShardState& shard : shards_) {
+      if (shard_map_ && shard_map_entry(shard.id())->is_abandoned) continue;
+      const bool is_gone = shard_map_ && has_current_report(shard) && !shard.members.has(node) &&
+                           !contains_node(shard_map_entry(shard.id())->replicas, node);
       if (!is_gone) found.push_back(shard.id());
     }
     return found;
@@ -114,27 +116,29 @@ class Placement {
   // off from some peers, it picks a fully connected voter instead, if there is one, because the
   // leaders of all groups must reach each other.
   void apply_leader_preference(Replica& replica, bool is_unused) {
-    if (!map_) return;
-    const GroupInfo* info = is_placed(replica.group()) ? map_entry(replica.group()) : nullptr;
+    if (!shard_map_) return;
+    const GroupInfo* info = is_placed(replica.group()) ? shard_map_entry(replica.group()) : nullptr;
     // Ignore a preferred leader that is about to lose its replica. The shard map may name such a
     // node for a shard without keys.
-    NodeId preferred = info != nullptr && has(info->replicas, info->preferred_leader)
+    NodeId preferred = info != nullptr && contains_node(info->replicas, info->preferred_leader)
                            ? info->preferred_leader
-                           : self();
-    if (leader_priorities_.are_unequal() && replica.raft().is_leader() && !has_cut_link()) {
+                           : self_id();
+    if (leader_priorities_.has_unequal_priorities() && replica.raft().is_leader() &&
+        !is_partly_partitioned()) {
       preferred = leader_by_priority(replica, preferred);
       preferred_leaders_.restart_stability_timer(replica.group(), preferred,
-                                                 environment_.clock.now_ms());
+                                                 dependencies_.clock.now_ms());
     }
-    const bool must_transfer = has_cut_link() && replica.raft().is_leader();
+    const bool must_transfer = is_partly_partitioned() && replica.raft().is_leader();
     if (must_transfer) preferred = well_connected_voter(replica);
-    preferred_leaders_.tick(replica, preferred, is_unused, environment_.clock.now_ms(),
+    preferred_leaders_.tick(replica, preferred, is_unused, dependencies_.clock.now_ms(),
                             info != nullptr ? info->preferred_in : 0, must_transfer);
   }
 
   // Transfers the SQL group's leadership if another node has a higher node.leader_priority.
   void apply_leader_priority(Replica& replica) {
-    if (leader_priorities_.are_unequal() && !has_cut_link() && !replica.is_transferring())
+    if (leader_priorities_.has_unequal_priorities() && !is_partly_partitioned() &&
+        !replica.is_transferring_leadership())
       apply_leader_preference(replica, false);
   }
   // Returns the node that should lead the group: `preferred`, unless an eligible node has a higher
@@ -142,30 +146,30 @@ class Placement {
   [[nodiscard]] NodeId leader_by_priority(const Replica& replica, NodeId preferred) const;
   // Tries to make this node the only voter of a shard that has lost its majority for good. Returns
   // true if it did. Call it every tick while the shard has no leader.
-  [[nodiscard]] bool recover(GroupId id);
+  [[nodiscard]] bool recover_shard(GroupId id);
 
   // ---- moves of keys (node/moves.hpp)
-  void note_move_report(const MoveReport& report) {
+  void on_move_report(const MoveReport& report) {
     if (report.move < move_report_.move) return;
     move_report_ = report;
     if (report.state != MoveReport::State::kCopying) last_ended_move_ = report;
   }
   // Records that both the source and the target shard have finished the key move with this id.
-  void note_move_finished(std::uint64_t move) { finished_move_number_ = move; }
+  void on_move_finished(std::uint64_t move) { finished_move_number_ = move; }
 
   // ---- reports
   // Adds the reachable voters and the state of the shards to `own`, this node's status report.
-  void add_to(NodeStatus& own) const;
+  void add_shard_state_to(NodeStatus& own) const;
   // Records the status that node `from` has reported. Call it for this node's own status, too.
-  void heard(NodeId from, const NodeStatus& status);
+  void on_peer_status(NodeId from, const NodeStatus& status);
   // Returns whether the local replicas, their members or their leadership have changed since the
   // last call. If so, the caller should broadcast this node's status now, because peers wait for
   // these changes.
-  [[nodiscard]] bool take_dirty();
-  // Recomputes this node's view of each shard. Returns the shards whose replica_number() or
-  // remote_leader() has changed. Call it on every tick, after passing a peer's status to heard(),
+  [[nodiscard]] bool take_status_changed();
+  // Recomputes this node's view of each shard. Returns the shards whose replica_generation() or
+  // remote_leader() has changed. Call it on every tick, after passing a peer's status to on_peer_status(),
   // and when a connection ends.
-  [[nodiscard]] std::vector<GroupId> refresh();
+  [[nodiscard]] std::vector<GroupId> refresh_shard_states();
 
   // ---- what this node knows, for any group
   // Returns whether `group` is a shard with replicas on selected nodes instead of on all nodes.
@@ -174,29 +178,29 @@ class Placement {
   }
   // Returns whether this node is partly partitioned: for several seconds, it has been unable to
   // reach a node that one of its peers can reach.
-  [[nodiscard]] bool has_cut_link() const {
+  [[nodiscard]] bool is_partly_partitioned() const {
     return partitioned_since_ms_ &&
-           environment_.clock.now_ms() >=
+           dependencies_.clock.now_ms() >=
                *partitioned_since_ms_ +
                    (shards_.empty() ? kSingleShardPartitionDelayMs : kPartitionDelayMs);
   }
   // Returns whether this node or one of its peers reaches `node`.
-  [[nodiscard]] bool is_reached_by_any(NodeId node) const {
+  [[nodiscard]] bool can_any_node_reach(NodeId node) const {
     return std::ranges::any_of(reachable_nodes_by_peer_, [&](const auto& other) {
-      return environment_.can_reach(other.first) && has(other.second, node);
+      return dependencies_.can_reach(other.first) && contains_node(other.second, node);
     });
   }
   // Returns whether `node` has enough disk space. Returns true unless it has reported otherwise.
-  [[nodiscard]] bool has_room(NodeId node) const { return !low_disk_nodes_.contains(node); }
+  [[nodiscard]] bool has_disk_space(NodeId node) const { return !low_disk_nodes_.contains(node); }
   // Returns a number that changes each time this node gains a replica of `group`, or 0 while it has
   // no replica.
-  [[nodiscard]] std::uint64_t replica_number(GroupId group) const {
+  [[nodiscard]] std::uint64_t replica_generation(GroupId group) const {
     if (!is_placed(group)) return 1;
     return shard_state(group).has_replica ? shard_state(group).replicas_created : 0;
   }
-  [[nodiscard]] bool has_replica(GroupId group) const { return replica_number(group) != 0; }
+  [[nodiscard]] bool has_replica(GroupId group) const { return replica_generation(group) != 0; }
   // Returns whether this node was removed from the members of `group`.
-  [[nodiscard]] bool is_removed(GroupId group) const {
+  [[nodiscard]] bool is_self_removed_from(GroupId group) const {
     return is_placed(group) && shard_state(group).is_removed;
   }
   // Returns the leader of `group` if this node has no replica of the group, or else nullopt.
@@ -210,13 +214,13 @@ class Placement {
   // Returns the usage statistics that the shard's leader last reported to this node.
   [[nodiscard]] ShardUsage reported_usage(GroupId shard) const { return shard_state(shard).usage; }
   // Adds the shards and their leaders to `topology`.
-  void add_to(Topology& topology, bool has_gateway) const;
+  void add_shard_state_to(Topology& topology, bool has_gateway) const;
 
  private:
-  static constexpr std::uint64_t kCheckIntervalMs = 100;
+  static constexpr std::uint64_t kReconcileIntervalMs = 100;
   // The delay before a leadership transfer is retried. Each failed transfer delays writes.
-  static constexpr std::uint64_t kRetryTransferMs = 3'000;
-  // How long a link must be down before has_cut_link() reports a partial partition. All nodes
+  static constexpr std::uint64_t kTransferRetryIntervalMs = 3'000;
+  // How long a link must be down before is_partly_partitioned() reports a partial partition. All nodes
   // notice a crash within this time, so a crash is not mistaken for a partition.
   static constexpr std::uint64_t kPartitionDelayMs = 3'000;
   // The value used instead of kPartitionDelayMs in a cluster with one shard. It is longer because a
@@ -231,7 +235,7 @@ class Placement {
     bool wants_recovery = false;
   };
   // What this node knows about one shard's leader and replicas.
-  struct Shard {
+  struct ShardState {
     [[nodiscard]] GroupId id() const { return replica->group(); }
 
     Replica* replica = nullptr;
@@ -248,7 +252,7 @@ class Placement {
     ShardUsage usage;
     std::map<NodeId, ReplicaReport> replica_reports;  // nodes that say they have a replica
     bool wants_recovery = false;
-    // State computed by refresh()
+    // State computed by refresh_shard_states()
     bool has_replica = false;
     bool is_removed = false;
     std::uint64_t replicas_created = 0;
@@ -262,7 +266,7 @@ class Placement {
     Index commit_index_at_last_check;
   };
 
-  [[nodiscard]] static bool has(const std::vector<NodeId>& nodes, NodeId node) {
+  [[nodiscard]] static bool contains_node(const std::vector<NodeId>& nodes, NodeId node) {
     return std::ranges::count(nodes, node) != 0;
   }
   // Returns whether this node leads, its commit index is up to date, and its latest configuration
@@ -271,8 +275,8 @@ class Placement {
     return raft.is_leader() && raft.is_current() && raft.configuration_index() != Index{} &&
            raft.configuration_index() <= raft.commit_index() && !raft.configuration().is_joint();
   }
-  [[nodiscard]] NodeId self() const { return environment_.membership.self().node_id; }
-  [[nodiscard]] const Shard& shard_state(GroupId shard) const {
+  [[nodiscard]] NodeId self_id() const { return dependencies_.membership.self().node_id; }
+  [[nodiscard]] const ShardState& shard_state(GroupId shard) const {
     return *shards_by_id_.at(shard.value);
   }
   [[nodiscard]] Index system_applied_index() const {
@@ -281,24 +285,24 @@ class Placement {
   // Returns the epoch (version) that the next shard map will have.
   [[nodiscard]] std::uint64_t next_epoch() const { return system_applied_index().value + 1; }
   // Returns whether `shard.members` was reported by a leader that knew the current shard map.
-  [[nodiscard]] bool has_current_report(const Shard& shard) const {
+  [[nodiscard]] bool has_current_report(const ShardState& shard) const {
     return shard.leader_system_index != Index{} &&
            shard.leader_system_index >= system_applied_index();
   }
   // Returns whether an up-to-date report shows that the shard's Raft members are exactly the
   // replicas in the shard map.
-  [[nodiscard]] bool members_match_map(const Shard& shard) const {
+  [[nodiscard]] bool members_match_map(const ShardState& shard) const {
     return has_current_report(shard) &&
-           shard.members == raft::Configuration{map_entry(shard.id())->replicas, {}, {}};
+           shard.members == raft::Configuration{shard_map_entry(shard.id())->replicas, {}, {}};
   }
   // Returns the voting members of the cluster as a whole, rather than of one shard.
-  [[nodiscard]] std::vector<NodeId> voters() const;
+  [[nodiscard]] std::vector<NodeId> cluster_voters() const;
   // Picks another voter that reports no broken links, or this node if there is none.
   [[nodiscard]] NodeId well_connected_voter(const Replica& replica) const;
   void detect_partial_partition();
   // Returns whether the shard has neither keys nor a leader. Rebalancing does not wait for it.
-  [[nodiscard]] bool is_leaderless_spare(const Shard& shard) const {
-    return map_ && leader(shard.id()) == NodeId{} && !map_entry(shard.id())->has_keys();
+  [[nodiscard]] bool is_leaderless_spare(const ShardState& shard) const {
+    return shard_map_ && leader(shard.id()) == NodeId{} && !shard_map_entry(shard.id())->has_keys();
   }
   void abandon_leaderless_spare_shards(ShardMap& map) const;
   // Returns the empty shards that can't be reused, because they were abandoned or have neither a
@@ -310,29 +314,29 @@ class Placement {
                                                 std::size_t needed) const;
   [[nodiscard]] MoveStatus move_status(const ShardMap& map) const;
   // Chooses a node to recover each shard that has lost its majority.
-  void choose_survivors(ShardMap& map, const ReplicaHosts& hosts) const;
+  void choose_recovery_nodes(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] std::vector<NodeId> members_ready_to_vote(const raft::Raft& raft, GroupId id,
                                                           Index required) const;
   [[nodiscard]] ClusterShard describe_shard(const GroupInfo& info) const;
   // Returns the shard's leader, term and quorum state according to other nodes' status reports.
-  [[nodiscard]] Leadership reported_leadership(const Shard& shard) const;
+  [[nodiscard]] Leadership reported_leadership(const ShardState& shard) const;
 
-  const Environment environment_;
+  const Dependencies dependencies_;
   PreferredLeaders preferred_leaders_;
   LeaderPriorities leader_priorities_;
   std::map<GroupId, Replica*> replicas_;
-  std::deque<Shard> shards_;  // shards that are replicated on chosen nodes, not on all
-  std::array<Shard*, kMaxGroups> shards_by_id_{};
+  std::deque<ShardState> shards_;  // shards that are replicated on chosen nodes, not on all
+  std::array<ShardState*, kMaxGroups> shards_by_id_{};
   std::set<NodeId> low_disk_nodes_;
   std::map<NodeId, std::vector<NodeId>> reachable_nodes_by_peer_;
   std::optional<std::uint64_t> partitioned_since_ms_;
-  std::optional<ShardMap> map_;
+  std::optional<ShardMap> shard_map_;
   MoveReport move_report_;
   MoveReport last_ended_move_;
   std::uint64_t finished_move_number_ = 0;
   std::map<NodeId, std::uint64_t> last_reachable_at_ms_;
   std::vector<std::uint64_t>
-      last_reported_state_;  // the state that take_dirty() saw in its last call
+      last_reported_state_;  // the state that take_status_changed() saw in its last call
 };
 
 // =================================================================================================
@@ -341,35 +345,36 @@ class Placement {
 
 // ---- The map ------------------------------------------------------------------------------------
 
-inline std::vector<NodeId> Placement::voters() const {
+inline std::vector<NodeId> Placement::cluster_voters() const {
   std::vector<NodeId> voters;
-  for (const auto& [member, addr] : environment_.membership.members()) {
-    const auto state = environment_.membership.state(member);
+  for (const auto& [member, addr] : dependencies_.membership.member_addrs()) {
+    const auto state = dependencies_.membership.member_state(member);
     if (!state || *state == MemberState::kActive) voters.push_back(member);
   }
   return voters;
 }
 
-inline ShardMap Placement::wanted_map(const Overrides& overrides) const {
-  ShardMap map = map_ ? *map_ : environment_.routing.map();
-  if (map.replication_factor == 0) map.replication_factor = environment_.replication_factor;
-  if (map_) {
-    if (environment_.membership.cluster_version() >= ClusterVersion::k1_1)
+inline ShardMap Placement::desired_shard_map(const Overrides& overrides) const {
+  ShardMap map = shard_map_ ? *shard_map_ : dependencies_.routing.map();
+  if (map.replication_factor == 0) map.replication_factor = dependencies_.replication_factor;
+  if (shard_map_) {
+    if (dependencies_.membership.cluster_version() >= ClusterVersion::k1_1)
       abandon_leaderless_spare_shards(map);
-    move_plans::advance(map, {next_epoch(), overrides.moves, move_report_, finished_move_number_,
-                              environment_.can_reach, [this](GroupId id) { return leader(id); },
+    move_plans::advance_plan(map,
+                             {next_epoch(), overrides.moves, move_report_, finished_move_number_,
+                              dependencies_.can_reach, [this](GroupId id) { return leader(id); },
                               unusable_spare_shards()});
   }
-  if (std::ranges::any_of(map.shards, &GroupInfo::is_placed) && environment_.membership.record())
+  if (std::ranges::any_of(map.shards, &GroupInfo::is_placed) && dependencies_.membership.record())
     update_placement(map, overrides);
   for (GroupInfo& shard : map.shards) {
-    if (!shard.is_placed) shard.replicas = voters();
+    if (!shard.is_placed) shard.replicas = cluster_voters();
   }
   if (overrides.wants_sql &&
       std::ranges::count(map.other_groups, GroupKind::kSql, &GroupInfo::kind) == 0) {
-    map.other_groups.push_back({.id = move_plans::unused_id(map), .kind = GroupKind::kSql});
+    map.other_groups.push_back({.id = move_plans::unused_group_id(map), .kind = GroupKind::kSql});
   }
-  if (map != map_) map.epoch = next_epoch();
+  if (map != shard_map_) map.epoch = next_epoch();
   return map;
 }
 
@@ -380,16 +385,16 @@ inline void Placement::abandon_leaderless_spare_shards(ShardMap& map) const {
     if (!is_placed(info.id) || !is_leaderless_spare(shard_state(info.id))) continue;
     const bool blocks = !map.leaving.empty() || key_owning_groups(map).contains(info.id) ||
                         (map.move && map.move->from == info.id);
-    if (blocks &&
-        environment_.clock.now_ms() >= shard_state(info.id).had_leader_at_ms + kAbandonShardAfterMs)
+    if (blocks && dependencies_.clock.now_ms() >=
+                      shard_state(info.id).had_leader_at_ms + kAbandonShardAfterMs)
       info.is_abandoned = true;
   }
 }
 
 inline std::set<GroupId> Placement::unusable_spare_shards() const {
   std::set<GroupId> found;
-  for (const Shard& shard : shards_) {
-    if (map_entry(shard.id())->is_abandoned ||
+  for (const ShardState& shard : shards_) {
+    if (shard_map_entry(shard.id())->is_abandoned ||
         (is_leaderless_spare(shard) && reported_leadership(shard).lacks_quorum))
       found.insert(shard.id());
   }
@@ -398,9 +403,9 @@ inline std::set<GroupId> Placement::unusable_spare_shards() const {
 
 inline void Placement::update_placement(ShardMap& map, const Overrides& overrides) const {
   ReplicaHosts hosts;
-  for (const auto& [node, info] : environment_.membership.record()->members) {
+  for (const auto& [node, info] : dependencies_.membership.record()->members) {
     if (info.state == MemberState::kActive)
-      hosts[node] = {info.zone, environment_.can_reach(node), has_room(node)};
+      hosts[node] = {info.zone, dependencies_.can_reach(node), has_disk_space(node)};
   }
   std::vector<NodeId> leaving = std::exchange(map.leaving, {});
   leaving.insert(leaving.end(), overrides.leaving.begin(), overrides.leaving.end());
@@ -410,11 +415,12 @@ inline void Placement::update_placement(ShardMap& map, const Overrides& override
   place_replicas(map, without_dead_hosts(hosts, map.replication_factor));
   for (GroupInfo& shard : map.shards) {
     const auto chosen = overrides.leaders.find(shard.id);
-    if (chosen == overrides.leaders.end() || !has(shard.replicas, chosen->second)) continue;
+    if (chosen == overrides.leaders.end() || !contains_node(shard.replicas, chosen->second))
+      continue;
     shard.preferred_leader = chosen->second;
     shard.preferred_in = next_epoch();
   }
-  choose_survivors(map, hosts);
+  choose_recovery_nodes(map, hosts);
 }
 
 // Chooses the replicas and preferred leader of each shard that has replicas on selected nodes only
@@ -432,23 +438,23 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
       *std::ranges::find(map.shards, shard.id, &GroupInfo::id) = shard;
   };
   for (ShardMap* part : {&used, &spare}) {
-    complete_replicas(*part, hosts);
+    restore_replication_factor(*part, hosts);
     copy_back(*part);
   }
   const bool is_stable =
-      map == map_ && !is_moving(map) &&
+      map == shard_map_ && !has_pending_key_moves(map) &&
       std::ranges::all_of(
           shards_,
           [&](auto& each) { return members_match_map(each) || is_leaderless_spare(each); }) &&
       std::ranges::all_of(hosts, [](const auto& host) { return host.second.is_reachable; });
-  const bool has_changed =
-      is_stable ? move_one_replica(used, hosts)
-                : !map_ || map.shards != map_->shards || owners != key_owning_groups(*map_);
+  const bool has_changed = is_stable ? rebalance_one_replica(used, hosts)
+                                     : !shard_map_ || map.shards != shard_map_->shards ||
+                                           owners != key_owning_groups(*shard_map_);
   if (has_changed) balance_leaders(used.shards);
   for (GroupInfo& shard : used.shards) {
     if (is_placed(shard.id)) continue;  // set `founders` only for new shards
     for (const NodeId node : shard.replicas)
-      shard.founders[node] = environment_.membership.record()->members.at(node).incarnation;
+      shard.founders[node] = dependencies_.membership.record()->members.at(node).incarnation;
   }
   copy_back(used);
 }
@@ -458,19 +464,19 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
 // stays a cluster member, and gets new replicas when it returns.
 inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
                                                   std::size_t needed) const {
-  const auto is_led = [this](const Shard& shard) {
+  const auto is_led = [this](const ShardState& shard) {
     return leader(shard.id()) != NodeId{} || is_leaderless_spare(shard);
   };
   const auto can_replace = [](const auto& host) {
-    return host.second.is_reachable && host.second.has_room;
+    return host.second.is_reachable && host.second.has_disk_space;
   };
   if (last_reachable_at_ms_.empty() || !std::ranges::all_of(shards_, is_led) ||
       static_cast<std::size_t>(std::ranges::count_if(hosts, can_replace)) < needed)
     return hosts;
   ReplicaHosts live_hosts = hosts;
   for (const auto& [node, at_ms] : last_reachable_at_ms_) {
-    if (!environment_.can_reach(node) &&
-        environment_.clock.now_ms() - at_ms >= environment_.replace_after_ms)
+    if (!dependencies_.can_reach(node) &&
+        dependencies_.clock.now_ms() - at_ms >= dependencies_.replace_after_ms)
       live_hosts.erase(node);
   }
   return live_hosts;
@@ -481,7 +487,7 @@ inline MoveStatus Placement::move_status(const ShardMap& map) const {
   const MovePlan& plan = *map.plan;
   MoveStatus status{plan.number,
                     plan.goal,
-                    is_moving(map),
+                    has_pending_key_moves(map),
                     plan.is_cancelled,
                     100 * plan.moved_units / std::max(plan.total_units, 1U),
                     {},
@@ -492,14 +498,14 @@ inline MoveStatus Placement::move_status(const ShardMap& map) const {
   const auto name = [](GroupId id) { return "shard " + std::to_string(id.value); };
   status.step =
       move.decision == Move::Decision::kNone
-          ? "copying " + move.keys.text() + " from " + name(move.from) + " to " + name(move.to)
-          : "deleting the copy of " + move.keys.text() + " in " +
+          ? "copying " + move.keys.to_string() + " from " + name(move.from) + " to " + name(move.to)
+          : "deleting the copy of " + move.keys.to_string() + " in " +
                 name(move.decision == Move::Decision::kMoved ? move.from : move.to);
   if (move_report_.move == move.number) {
     status.sent_bytes = move_report_.sent_bytes;
     status.problem = move_report_.problem;
     const std::size_t units =
-        move.decision == Move::Decision::kNone ? move.keys.units().count() : 0;
+        move.decision == Move::Decision::kNone ? move.keys.to_bitset().count() : 0;
     status.percent += static_cast<std::uint32_t>(units * move_report_.percent / plan.total_units);
   }
   if (status.problem.empty() && last_ended_move_.move > plan.number)
@@ -517,15 +523,15 @@ inline MoveStatus Placement::move_status(const ShardMap& map) const {
 // For each shard that has lost its majority, chooses the node that recovers the shard, and locks
 // out the lost nodes. Waits for reports from all remaining nodes, because any of them may have the
 // newest replica.
-inline void Placement::choose_survivors(ShardMap& map, const ReplicaHosts& hosts) const {
+inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& hosts) const {
   for (GroupInfo& info : map.shards) {
     if (!is_placed(info.id)) continue;
-    const Shard& shard = shard_state(info.id);
+    const ShardState& shard = shard_state(info.id);
     if (!hosts.contains(info.survivor) || members_match_map(shard)) info.survivor = {};
     if (map.leaving.empty() || leader(info.id) != NodeId{}) continue;
     std::tuple<Index, bool, NodeId> newest;
     for (const auto& [node, host] : hosts) {
-      if (node != self() && !environment_.status_of(node)) return;
+      if (node != self_id() && !dependencies_.status_of(node)) return;
       const auto holder = shard.replica_reports.find(node);
       if (holder == shard.replica_reports.end()) continue;
       newest = std::max(newest, {holder->second.commit_index, holder->second.wants_recovery, node});
@@ -534,8 +540,8 @@ inline void Placement::choose_survivors(ShardMap& map, const ReplicaHosts& hosts
     if (info.survivor == NodeId{}) info.survivor = std::get<NodeId>(newest);
     for (const NodeId node : map.leaving) {
       const std::uint64_t incarnation =
-          environment_.membership.record()->members.at(node).incarnation;
-      if (!environment_.can_reach(node) && std::ranges::count(map.fenced, incarnation) == 0)
+          dependencies_.membership.record()->members.at(node).incarnation;
+      if (!dependencies_.can_reach(node) && std::ranges::count(map.fenced, incarnation) == 0)
         map.fenced.push_back(incarnation);
     }
   }
@@ -544,21 +550,22 @@ inline void Placement::choose_survivors(ShardMap& map, const ReplicaHosts& hosts
 // Makes this node the shard's only voter after the shard has lost its majority. The shard map must
 // first name this node as the survivor and ban the lost nodes. The local Raft configuration may be
 // stale, so members that have left the cluster or no longer have a replica are ignored.
-inline bool Placement::recover(GroupId id) {
-  Shard& shard = *shards_by_id_.at(id.value);
+inline bool Placement::recover_shard(GroupId id) {
+  ShardState& shard = *shards_by_id_.at(id.value);
   const raft::Configuration& members = shard.replica->raft().configuration();
-  const Membership& membership = environment_.membership;
+  const Membership& membership = dependencies_.membership;
   shard.wants_recovery = false;
-  if (!map_ || !shard.has_replica || members == raft::Configuration{{self()}, {}, {}}) return false;
+  if (!shard_map_ || !shard.has_replica || members == raft::Configuration{{self_id()}, {}, {}})
+    return false;
   bool are_others_fenced = true;
   for (const auto& [node, info] : membership.record()->members) {
-    if (node == self() || !members.has(node) || info.state != MemberState::kActive) continue;
-    if (environment_.status_of(node) && !shard.replica_reports.contains(node)) continue;
-    if (!is_leaving(node) || environment_.can_reach(node)) return false;
+    if (node == self_id() || !members.has(node) || info.state != MemberState::kActive) continue;
+    if (dependencies_.status_of(node) && !shard.replica_reports.contains(node)) continue;
+    if (!is_leaving(node) || dependencies_.can_reach(node)) return false;
     are_others_fenced = are_others_fenced && membership.is_fenced(info.incarnation);
   }
-  shard.wants_recovery = !are_others_fenced || map_entry(id)->survivor != self();
-  if (!shard.wants_recovery) shard.replica->recover_alone();
+  shard.wants_recovery = !are_others_fenced || shard_map_entry(id)->survivor != self_id();
+  if (!shard.wants_recovery) shard.replica->recover_as_sole_voter();
   return !shard.wants_recovery;
 }
 
@@ -567,27 +574,27 @@ inline bool Placement::recover(GroupId id) {
 // Adds the shard's new nodes as learners, and changes the voters once those have caught up. A
 // leader that is to be removed transfers leadership first, so that it loses no writes in flight.
 inline void Placement::reconcile_members(Replica& replica) {
-  Shard& shard = *shards_by_id_.at(replica.group().value);
+  ShardState& shard = *shards_by_id_.at(replica.group().value);
   const raft::Raft& raft = replica.raft();
-  const std::uint64_t now_ms = environment_.clock.now_ms();
-  if (!map_ || !leads_with_committed_members(raft) || now_ms < shard.next_check_ms) return;
-  shard.next_check_ms = now_ms + kCheckIntervalMs;
+  const std::uint64_t now_ms = dependencies_.clock.now_ms();
+  if (!shard_map_ || !leads_with_committed_members(raft) || now_ms < shard.next_check_ms) return;
+  shard.next_check_ms = now_ms + kReconcileIntervalMs;
   const Index required = std::exchange(shard.commit_index_at_last_check, raft.commit_index());
-  const std::vector<NodeId>& wanted = map_entry(shard.id())->replicas;
+  const std::vector<NodeId>& wanted = shard_map_entry(shard.id())->replicas;
   std::vector<NodeId> voters = raft.configuration().voters;
   std::vector<NodeId> added;
   std::ranges::set_difference(wanted, voters, std::back_inserter(added));
   if (raft.configuration().learners != added) return (void)replica.change_members(voters, added);
   if (voters == wanted) return;
   std::vector<NodeId> ready = members_ready_to_vote(raft, shard.id(), required);
-  std::erase_if(ready, [&](NodeId node) { return !has(wanted, node); });
+  std::erase_if(ready, [&](NodeId node) { return !contains_node(wanted, node); });
   if (!std::ranges::includes(ready, added) || ready.size() < raft::majority_of(wanted.size()))
     return;
-  if (has(wanted, self())) return (void)replica.change_members(wanted, {});
+  if (contains_node(wanted, self_id())) return (void)replica.change_members(wanted, {});
   const auto successor = std::ranges::find_first_of(ready, voters);
   if (successor != ready.end()) {
-    replica.request_transfer(*successor);
-    shard.next_check_ms = now_ms + kRetryTransferMs;
+    replica.request_leadership_transfer(*successor);
+    shard.next_check_ms = now_ms + kTransferRetryIntervalMs;
     return;
   }
   voters.insert(voters.end(), added.begin(), added.end());
@@ -597,14 +604,17 @@ inline void Placement::reconcile_members(Replica& replica) {
 // Chooses a leader by node.leader_priority. If several nodes tie for the highest priority, the
 // shards are distributed among them, but groups that are on every node all choose the first node.
 inline NodeId Placement::leader_by_priority(const Replica& replica, NodeId preferred) const {
-  std::vector<NodeId> nodes = replica.is_placed() ? map_entry(replica.group())->replicas : voters();
+  std::vector<NodeId> nodes =
+      replica.is_placed() ? shard_map_entry(replica.group())->replicas : cluster_voters();
   std::erase_if(nodes, [&](NodeId node) {
-    return node != self() && (!environment_.can_reach(node) || !replica.can_take_over(node));
+    return node != self_id() &&
+           (!dependencies_.can_reach(node) || !replica.can_become_leader(node));
   });
   const std::vector<NodeId> best = leader_priorities_.highest_priority_nodes(std::move(nodes));
-  if (best.empty() || has(best, preferred) ||
-      std::min(leader_priorities_.of(preferred), leader_priorities_.of(self())) >=
-          leader_priorities_.of(best.front()))
+  if (best.empty() || contains_node(best, preferred) ||
+      std::min(leader_priorities_.priority_of(preferred),
+               leader_priorities_.priority_of(self_id())) >=
+          leader_priorities_.priority_of(best.front()))
     return preferred;
   return best[replica.is_placed() ? replica.group().value % best.size() : 0];
 }
@@ -614,27 +624,28 @@ inline NodeId Placement::leader_by_priority(const Replica& replica, NodeId prefe
 // stalled is chosen only as a last resort.
 inline NodeId Placement::well_connected_voter(const Replica& replica) const {
   std::vector<NodeId> healthy_voters;
-  NodeId last_choice = self();
+  NodeId last_choice = self_id();
   for (const NodeId voter : replica.raft().configuration().voters) {
-    if (voter == self() || !environment_.can_reach(voter)) continue;
-    if (replica.is_placed() && !has(map_entry(replica.group())->replicas, voter)) continue;
-    const std::optional<NodeStatus> status = environment_.status_of(voter);
+    if (voter == self_id() || !dependencies_.can_reach(voter)) continue;
+    if (replica.is_placed() && !contains_node(shard_map_entry(replica.group())->replicas, voter))
+      continue;
+    const std::optional<NodeStatus> status = dependencies_.status_of(voter);
     if (!status || status->reached.empty() || status->has_cut_link || status->disk_low) continue;
     if (!status->disk_has_stalled) healthy_voters.push_back(voter);
     last_choice = voter;
   }
   return healthy_voters.empty()
              ? last_choice
-             : healthy_voters[environment_.clock.now_ms() / 1000 % healthy_voters.size()];
+             : healthy_voters[dependencies_.clock.now_ms() / 1000 % healthy_voters.size()];
 }
 
 // Returns the members that are ready to vote, sorted by id. A member is ready if its log reaches
 // `required` and it has applied the shard's configuration and the system group's log.
 inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& raft, GroupId id,
                                                             Index required) const {
-  std::vector<NodeId> ready = {self()};
+  std::vector<NodeId> ready = {self_id()};
   for (const raft::PeerStatus& peer : raft.peers()) {
-    const std::optional<NodeStatus> status = environment_.status_of(peer.id);
+    const std::optional<NodeStatus> status = dependencies_.status_of(peer.id);
     if (!status || !peer.reachable || peer.match_index < required) continue;
     const auto has_applied = [&](GroupId group, Index index) {
       const auto found = std::ranges::find(status->groups, group, &GroupStatus::group);
@@ -652,9 +663,9 @@ inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& ra
 
 // ---- Reports ------------------------------------------------------------------------------------
 
-inline void Placement::add_to(NodeStatus& own) const {
-  std::ranges::copy_if(voters(), std::back_inserter(own.reached), environment_.can_reach);
-  own.has_cut_link = has_cut_link();
+inline void Placement::add_shard_state_to(NodeStatus& own) const {
+  std::ranges::copy_if(cluster_voters(), std::back_inserter(own.reached), dependencies_.can_reach);
+  own.has_cut_link = is_partly_partitioned();
   for (GroupStatus& status : own.groups) {
     if (!is_placed(status.group)) continue;
     const raft::Raft& raft = shard_state(status.group).replica->raft();
@@ -664,14 +675,14 @@ inline void Placement::add_to(NodeStatus& own) const {
   }
 }
 
-inline void Placement::heard(NodeId from, const NodeStatus& status) {
+inline void Placement::on_peer_status(NodeId from, const NodeStatus& status) {
   status.disk_low ? void(low_disk_nodes_.insert(from)) : void(low_disk_nodes_.erase(from));
-  if (status.move) note_move_report(*status.move);
+  if (status.move) on_move_report(*status.move);
   reachable_nodes_by_peer_[from] = status.reached;
-  leader_priorities_.heard(from, status);
+  leader_priorities_.on_peer_status(from, status);
   const auto system = std::ranges::find(status.groups, kSystemGroup, &GroupStatus::group);
   if (system == status.groups.end()) return;
-  for (Shard& shard : shards_) {
+  for (ShardState& shard : shards_) {
     const auto group = std::ranges::find(status.groups, shard.id(), &GroupStatus::group);
     if (group == status.groups.end()) continue;
     shard.replica_reports.erase(from);
@@ -696,14 +707,14 @@ inline void Placement::heard(NodeId from, const NodeStatus& status) {
   }
 }
 
-inline bool Placement::take_dirty() {
+inline bool Placement::take_status_changed() {
   if (shards_.empty()) return false;
   std::vector<std::uint64_t> state = {system_applied_index().value};
-  for (const Shard& shard : shards_) {
+  for (const ShardState& shard : shards_) {
     const raft::Raft& raft = shard.replica->raft();
     const bool has_applied_members = raft.last_applied() >= raft.configuration_index();
     state.insert(state.end(),
-                 {replica_number(shard.id()), leads_with_committed_members(raft) ? 1U : 0U,
+                 {replica_generation(shard.id()), leads_with_committed_members(raft) ? 1U : 0U,
                   has_applied_members ? raft.configuration_index().value : 0});
   }
   return std::exchange(last_reported_state_, state) != state;
@@ -713,35 +724,35 @@ inline bool Placement::take_dirty() {
 // only once it has sent a status, because one direction of the link may have failed.
 inline void Placement::detect_partial_partition() {
   const auto is_reporting = [this](NodeId node) {
-    return environment_.can_reach(node) && reachable_nodes_by_peer_.contains(node);
+    return dependencies_.can_reach(node) && reachable_nodes_by_peer_.contains(node);
   };
   const bool is_cut = std::ranges::any_of(reachable_nodes_by_peer_, [&](const auto& other) {
-    return other.first != self() && is_reporting(other.first) &&
+    return other.first != self_id() && is_reporting(other.first) &&
            !std::ranges::all_of(other.second, is_reporting);
   });
   partitioned_since_ms_ =
-      is_cut ? std::optional(partitioned_since_ms_.value_or(environment_.clock.now_ms()))
+      is_cut ? std::optional(partitioned_since_ms_.value_or(dependencies_.clock.now_ms()))
              : std::nullopt;
 }
 
-inline std::vector<GroupId> Placement::refresh() {
-  if (environment_.replace_after_ms != 0) {
-    for (const auto& [node, addr] : environment_.membership.members()) {
-      if (environment_.can_reach(node) || !last_reachable_at_ms_.contains(node))
-        last_reachable_at_ms_[node] = environment_.clock.now_ms();
+inline std::vector<GroupId> Placement::refresh_shard_states() {
+  if (dependencies_.replace_after_ms != 0) {
+    for (const auto& [node, addr] : dependencies_.membership.member_addrs()) {
+      if (dependencies_.can_reach(node) || !last_reachable_at_ms_.contains(node))
+        last_reachable_at_ms_[node] = dependencies_.clock.now_ms();
     }
   }
   detect_partial_partition();
-  const std::uint64_t now_ms = environment_.clock.now_ms();
+  const std::uint64_t now_ms = dependencies_.clock.now_ms();
   std::vector<GroupId> changed;
-  for (Shard& shard : shards_) {
+  for (ShardState& shard : shards_) {
     const raft::Raft& raft = shard.replica->raft();
     if (leader(shard.id()) != NodeId{} || leader(kSystemGroup) == NodeId{})
       shard.had_leader_at_ms = now_ms;
     const raft::Position log_end{raft.log().last_term(), raft.log().last_index()};
-    shard.is_removed = !shard.members.voters.empty() && !shard.members.has(self()) &&
+    shard.is_removed = !shard.members.voters.empty() && !shard.members.has(self_id()) &&
                        log_end <= shard.members_position && !raft.is_leader();
-    const bool is_member = raft.is_leader() || raft.configuration().has(self());
+    const bool is_member = raft.is_leader() || raft.configuration().has(self_id());
     const bool has_replica = is_member && !shard.is_removed && !raft.is_empty();
     Leadership remote_leadership = has_replica ? Leadership{} : reported_leadership(shard);
     // Report a lost quorum only after an election timeout, as a replica does. Peer connections may
@@ -758,15 +769,16 @@ inline std::vector<GroupId> Placement::refresh() {
   return changed;
 }
 
-inline Leadership Placement::reported_leadership(const Shard& shard) const {
-  const bool is_led = shard.last_leader_still_leads && shard.last_leader != self();
-  if (is_led && environment_.can_reach(shard.last_leader)) return {shard.last_leader, shard.term};
+inline Leadership Placement::reported_leadership(const ShardState& shard) const {
+  const bool is_led = shard.last_leader_still_leads && shard.last_leader != self_id();
+  if (is_led && dependencies_.can_reach(shard.last_leader)) return {shard.last_leader, shard.term};
   const std::vector<NodeId>& voters = shard.members.voters;
   const auto reached =
-      static_cast<std::size_t>(std::ranges::count_if(voters, environment_.can_reach));
+      static_cast<std::size_t>(std::ranges::count_if(voters, dependencies_.can_reach));
   // Only a voter that stays in the cluster reports a lost quorum. A leaving node can't tell,
   // because its peers disconnect from it.
-  const bool is_remaining_voter = !is_leaving(self()) && has(this->voters(), self());
+  const bool is_remaining_voter =
+      !is_leaving(self_id()) && contains_node(this->cluster_voters(), self_id());
   return {{},
           shard.term,
           is_remaining_voter && !voters.empty() && reached < raft::majority_of(voters.size())};
@@ -792,19 +804,19 @@ inline ClusterShard Placement::describe_shard(const GroupInfo& info) const {
   return shard;
 }
 
-inline void Placement::add_to(Topology& topology, bool has_gateway) const {
-  const ShardMap map = map_ ? *map_ : wanted_map({});
+inline void Placement::add_shard_state_to(Topology& topology, bool has_gateway) const {
+  const ShardMap map = shard_map_ ? *shard_map_ : desired_shard_map({});
   for (const GroupInfo& info : map.shards) {
     if (!info.has_keys()) continue;
     topology.shards.push_back(describe_shard(info));
     const Term term = has_replica(info.id) ? replicas_.at(info.id)->raft().current_term()
                                            : shard_state(info.id).term;
     topology.epoch.value += term.value;
-    topology.ok = topology.ok || topology.shards.back().is_led;
+    topology.ok = topology.ok || topology.shards.back().has_leader;
   }
   topology.moves = move_status(map);
   if (has_gateway)
-    topology.gateway = describe_shard({kFirstDataGroup, {{0, kSlotCount - 1}}, voters()});
+    topology.gateway = describe_shard({kFirstDataGroup, {{0, kSlotCount - 1}}, cluster_voters()});
 }
 
 }  // namespace seshat

@@ -32,26 +32,27 @@ namespace seshat {
 namespace leaders_detail {
 
 // Returns how many of `shards` have `node` as their preferred leader.
-inline std::ptrdiff_t preference_count(const std::vector<GroupInfo>& shards, NodeId node) {
+inline std::ptrdiff_t count_shards_preferring(const std::vector<GroupInfo>& shards, NodeId node) {
   return std::ranges::count(shards, node, &GroupInfo::preferred_leader);
 }
 
 // Returns the node in `nodes` that is the preferred leader of the fewest shards.
 inline NodeId least_preferred_node(const std::vector<GroupInfo>& shards,
                                    const std::vector<NodeId>& nodes) {
-  return std::ranges::min(nodes, {}, [&](NodeId node) { return preference_count(shards, node); });
+  return std::ranges::min(nodes, {},
+                          [&](NodeId node) { return count_shards_preferring(shards, node); });
 }
 
 // Shifts the preferred leadership of one shard from the node `path.back()` to a node that is
 // preferred for at most `max_count` shards. If the two nodes share no shard, it shifts one shard at
 // each hop of a chain of nodes (an augmenting path). Returns whether it succeeded.
-inline bool shift_preference(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
-                             std::ptrdiff_t max_count) {
+inline bool shift_preferred_leader(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
+                                   std::ptrdiff_t max_count) {
   const NodeId from = path.back();
   for (GroupInfo& shard : shards) {
     if (shard.preferred_leader != from) continue;
     const NodeId to = least_preferred_node(shards, shard.replicas);
-    if (preference_count(shards, to) > max_count) continue;
+    if (count_shards_preferring(shards, to) > max_count) continue;
     shard.preferred_leader = to;
     return true;
   }
@@ -59,7 +60,7 @@ inline bool shift_preference(std::vector<GroupInfo>& shards, std::vector<NodeId>
     for (const NodeId to : shard.replicas) {
       if (shard.preferred_leader != from || std::ranges::count(path, to) != 0) continue;
       path.push_back(to);  // never popped, so that each node is tried only once
-      if (!shift_preference(shards, path, max_count)) continue;
+      if (!shift_preferred_leader(shards, path, max_count)) continue;
       shard.preferred_leader = to;
       return true;
     }
@@ -81,13 +82,14 @@ inline void balance_leaders(std::vector<GroupInfo>& shards) {
   std::vector<NodeId> nodes(shards.size());
   const auto try_offload = [&](NodeId node) {
     std::vector<NodeId> path = {node};
-    return leaders_detail::shift_preference(shards, path,
-                                            leaders_detail::preference_count(shards, node) - 2);
+    return leaders_detail::shift_preferred_leader(
+        shards, path, leaders_detail::count_shards_preferring(shards, node) - 2);
   };
   do {
     std::ranges::transform(shards, nodes.begin(), &GroupInfo::preferred_leader);
-    std::ranges::stable_sort(
-        nodes, {}, [&](NodeId node) { return -leaders_detail::preference_count(shards, node); });
+    std::ranges::stable_sort(nodes, {}, [&](NodeId node) {
+      return -leaders_detail::count_shards_preferring(shards, node);
+    });
   } while (std::ranges::any_of(nodes, try_offload));
 }
 
@@ -95,18 +97,18 @@ inline void balance_leaders(std::vector<GroupInfo>& shards) {
 class LeaderPriorities {
  public:
   // Records the priority and health that `node` has reported.
-  void heard(NodeId node, const NodeStatus& status) {
+  void on_peer_status(NodeId node, const NodeStatus& status) {
     const bool can_lead =
         !status.is_stopping && !status.disk_low && !status.has_cut_link && !status.disk_has_stalled;
     nodes_[node] = {status.leader_priority != 0 ? status.leader_priority : kDefaultLeaderPriority,
                     can_lead};
-    have_unequal_priorities_ = std::ranges::any_of(
-        nodes_, [&](const auto& other) { return other.second.priority != of(node); });
+    has_unequal_priorities_ = std::ranges::any_of(
+        nodes_, [&](const auto& other) { return other.second.priority != priority_of(node); });
   }
   // Returns whether the nodes have different leader priorities.
-  [[nodiscard]] bool are_unequal() const { return have_unequal_priorities_; }
+  [[nodiscard]] bool has_unequal_priorities() const { return has_unequal_priorities_; }
   // Returns the leader priority of `node`, or the default if it has reported none.
-  [[nodiscard]] std::uint32_t of(NodeId node) const {
+  [[nodiscard]] std::uint32_t priority_of(NodeId node) const {
     const auto found = nodes_.find(node);
     return found == nodes_.end() ? kDefaultLeaderPriority : found->second.priority;
   }
@@ -116,8 +118,8 @@ class LeaderPriorities {
       return !nodes_.contains(node) || !nodes_.at(node).can_lead;
     });
     std::uint32_t highest = 0;
-    for (const NodeId node : candidates) highest = std::max(highest, of(node));
-    std::erase_if(candidates, [&](NodeId node) { return of(node) < highest; });
+    for (const NodeId node : candidates) highest = std::max(highest, priority_of(node));
+    std::erase_if(candidates, [&](NodeId node) { return priority_of(node) < highest; });
     return candidates;
   }
 
@@ -128,7 +130,7 @@ class LeaderPriorities {
   };
 
   std::map<NodeId, NodePriority> nodes_;
-  bool have_unequal_priorities_ = false;
+  bool has_unequal_priorities_ = false;
 };
 
 // Transfers the leadership of shards to their preferred leaders.
@@ -165,14 +167,14 @@ class PreferredLeaders {
     if (preferred_node == raft.id() || raft.transferring() || now_ms < transfer.next_check_ms)
       return;
     transfer.next_check_ms = now_ms + kCheckIntervalMs;
-    if (!may_lead(replica, transfer, now_ms)) {
+    if (!is_preferred_node_ready(replica, transfer, now_ms)) {
       transfer.healthy_since_ms = now_ms;
       return;
     }
     const bool is_due = is_unused || transfer.is_requested || transfer.has_preference_changed ||
                         now_ms - transfer.healthy_since_ms >= kMinHealthyMs;
     if (!is_due) return;
-    replica.request_transfer(preferred_node);
+    replica.request_leadership_transfer(preferred_node);
     // Delay the next attempt, in case this transfer fails.
     transfer = {preferred_node, preferred_in, now_ms, now_ms + kMinHealthyMs};
   }
@@ -208,8 +210,8 @@ class PreferredLeaders {
 
   // Returns whether the preferred node can take over as leader: it must be a healthy, reachable
   // voter that has applied nearly all committed entries.
-  [[nodiscard]] bool may_lead(const Replica& replica, TransferState& transfer,
-                              std::uint64_t now_ms) const {
+  [[nodiscard]] bool is_preferred_node_ready(const Replica& replica, TransferState& transfer,
+                                             std::uint64_t now_ms) const {
     const raft::Raft& raft = replica.raft();
     if (now_ms >= transfer.next_index_update_ms) {
       transfer.required_index =

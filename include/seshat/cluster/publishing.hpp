@@ -4,7 +4,7 @@
 //   PUBLISH on node 1 ──> publish() ── Published ──> receive() on node 2
 //                                                    deliver() ──> LocalSubscribers
 //
-//   query_peers() ── kCountRequest ──> LocalSubscribers::answer() ── kCountReply ──> done(answers)
+//   query_peers() ── kCountRequest ──> LocalSubscribers::answer_count_query() ── kCountReply ──> done(answers)
 //
 //   node 2 has no subscribers, but
 //   many messages arrive:                  kPause   ──> node 1 sends it no more messages
@@ -50,14 +50,16 @@ class LocalSubscribers {
   virtual void deliver(bool is_sharded, std::string_view channel, std::string_view text) = 0;
   [[nodiscard]] virtual bool has_subscribers() const = 0;
   // Answers a peer's Publishing::query_peers() with this node's subscriber counts.
-  [[nodiscard]] virtual std::string answer(std::string_view /*request*/) const { return {}; }
+  [[nodiscard]] virtual std::string answer_count_query(std::string_view /*request*/) const {
+    return {};
+  }
 
  protected:
   ~LocalSubscribers() = default;
 };
 
 // Carries Pub/Sub messages between this node and the other nodes of the cluster.
-class Publishing {
+class PubSubRelay {
  public:
   // How long a new subscription waits for peers to confirm that they have resumed sending Pub/Sub
   // messages to this node.
@@ -71,7 +73,7 @@ class Publishing {
   // has a cost: programs often publish right after sending SUBSCRIBE to another node, without
   // waiting for the reply, and the subscriber would miss that message.
   static constexpr std::uint64_t kMaxUnwantedMessagesPerSec = 1'000;
-  static constexpr std::uint64_t kAnswerTimeoutMs = 1'000;
+  static constexpr std::uint64_t kQueryTimeoutMs = 1'000;
   // The maximum number of messages that wait for deliver(). A longer queue is delivered at once.
   static constexpr std::size_t kMaxQueuedMessages = 4096;
 
@@ -90,21 +92,21 @@ class Publishing {
     ~Host() = default;
   };
 
-  Publishing(NodeId self, const Clock& clock, Host& host)
-      : self_(self), clock_(clock), host_(host) {}
-  Publishing(const Publishing&) = delete;
-  Publishing& operator=(const Publishing&) = delete;
+  PubSubRelay(NodeId self, const Clock& clock, Host& host)
+      : self_id_(self), clock_(clock), host_(host) {}
+  PubSubRelay(const PubSubRelay&) = delete;
+  PubSubRelay& operator=(const PubSubRelay&) = delete;
 
   // Sets the local subscribers, which must outlive this object. Initially there are none.
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
   // Delivers a Pub/Sub message, published by the log entry `entry`, to this node's subscribers.
-  // `after` identifies a message that must be delivered first; see last_sent().
+  // `after` identifies a message that must be delivered first; see last_sent_message_id().
   void publish_locally(GroupId group, Index entry, MessageId after, bool is_sharded,
                        std::string_view channel, std::string_view text) {
-    const MessageId id{log_source_id(group), entry.value};
+    const MessageId id{script_publisher_id(group), entry.value};
     if (!has_subscribers()) return message_order_.mark_handled(id);
-    if (after.source != self_ && !host_.is_connected(after.source)) after = {};
-    if (message_order_.admit(id, after, is_sharded, channel, text)) {
+    if (after.source != self_id_ && !host_.is_connected(after.source)) after = {};
+    if (message_order_.admit_or_queue(id, after, is_sharded, channel, text)) {
       subscribers_->deliver(is_sharded, channel, text);
     }
   }
@@ -118,25 +120,25 @@ class Publishing {
 
   // Returns the id of the last Pub/Sub message that this node has published, or an empty id if
   // there is no recent one. The messages of a newly proposed script must be delivered after it.
-  [[nodiscard]] MessageId last_sent() const { return id_if_recent(last_sent_message_); }
+  [[nodiscard]] MessageId last_sent_message_id() const { return id_if_recent(last_sent_message_); }
   // Records that the script in log entry `entry` has published messages, which later messages must
   // not overtake. Call it when a client of this node gets the script's reply.
-  void note_script_published(GroupId group, Index entry) {
+  void on_script_published(GroupId group, Index entry) {
     SentMessage& last = last_script_messages_[group];
-    last = {{log_source_id(group), std::max(entry.value, last.id.number)}, clock_.now_ms()};
+    last = {{script_publisher_id(group), std::max(entry.value, last.id.number)}, clock_.now_ms()};
     group_of_last_script_ = group;
   }
 
   // Sends `request` to all connected nodes. Calls `done`, perhaps before returning, with the
-  // answers that arrive within kAnswerTimeoutMs.
+  // answers that arrive within kQueryTimeoutMs.
   void query_peers(const std::string& request, std::function<void(const Answers&)> done);
 
   // Asks paused nodes to resume, and returns whether all connected nodes send their messages here.
-  // Call it before a client subscribes. If it returns false, retry when take_all_resumed() is true.
+  // Call it before a client subscribes. If it returns false, retry when poll_resume_completed() is true.
   [[nodiscard]] bool try_resume_all_peers();
   // Returns true if a failed call of try_resume_all_peers() would now succeed. Returns true only
   // once for each wait.
-  [[nodiscard]] bool take_all_resumed() {
+  [[nodiscard]] bool poll_resume_completed() {
     if (!is_awaiting_resume_) return false;
     is_awaiting_resume_ = std::ranges::any_of(paused_peers_, [&](const auto& each) {
       return is_resume_pending(each.first, each.second);
@@ -147,23 +149,23 @@ class Publishing {
   // Delivers the messages of other nodes to the subscribers. Execute pending client requests first.
   // Otherwise a client that sends SUBSCRIBE here and then publishes on another node could miss its
   // own message.
-  void deliver() {
+  void deliver_received_messages() {
     for (auto& [from, message] : std::exchange(received_messages_, {}))
       handle_message(from, message);
-    message_order_.release();
+    message_order_.deliver_ready_messages();
   }
   // Returns whether messages wait for deliver().
-  [[nodiscard]] bool has_messages() const {
-    return !received_messages_.empty() || message_order_.may_release();
+  [[nodiscard]] bool has_undelivered_messages() const {
+    return !received_messages_.empty() || message_order_.may_have_ready_messages();
   }
 
   // ---- events
   void receive(NodeId from, Published message) {
     received_messages_.emplace_back(from, std::move(message));
-    if (received_messages_.size() > kMaxQueuedMessages) deliver();
+    if (received_messages_.size() > kMaxQueuedMessages) deliver_received_messages();
   }
   // Stops waiting for messages and answers of `peer`. Call it when a stream to or from it ends.
-  void peer_down(NodeId peer);
+  void on_peer_down(NodeId peer);
   // Handles timeouts, and repeats unanswered requests that ask peers to resume sending.
   void tick();
 
@@ -182,7 +184,7 @@ class Publishing {
   };
 
   // A request in flight to all peers. It ends when all have answered, or at `deadline_ms`.
-  struct Request {
+  struct PeerQuery {
     std::set<NodeId> awaited_peers;
     Answers answers;
     std::uint64_t deadline_ms = 0;
@@ -195,7 +197,7 @@ class Publishing {
   // Returns the id of `sent` if it was sent recently, or else an empty id. An older message has
   // already arrived or is lost, and a node that has just started would wait for it in vain.
   [[nodiscard]] MessageId id_if_recent(const SentMessage& sent) const {
-    return clock_.now_ms() < sent.at_ms + MessageOrder::kMaxWaitMs ? sent.id : MessageId{};
+    return clock_.now_ms() < sent.at_ms + MessageReorderBuffer::kMaxWaitMs ? sent.id : MessageId{};
   }
   // Returns whether this node must still wait for `node` to resume sending Pub/Sub messages.
   [[nodiscard]] bool is_resume_pending(NodeId node, const PausedPeer& paused) const {
@@ -203,24 +205,24 @@ class Publishing {
     return paused.number == 0 || clock_.now_ms() < paused.resume_requested_at_ms + kResumeTimeoutMs;
   }
   // Asks `node` to send its Pub/Sub messages to this node again.
-  void ask_to_resume(NodeId node, PausedPeer& paused) {
+  void send_resume_request(NodeId node, PausedPeer& paused) {
     paused.last_request_ms = clock_.now_ms();
     if (paused.number == 0) {
       paused.number = ++last_request_number_;
       paused.resume_requested_at_ms = paused.last_request_ms;
     }
-    host_.send_published(node, {PublishedKind::kResume, paused.number});
+    host_.send_published(node, {PubSubMessageKind::kResume, paused.number});
   }
   // Asks `node` to stop sending Pub/Sub messages here, if too many have arrived without
   // subscribers.
-  void ask_to_pause(NodeId node) {
+  void request_pause_if_flooded(NodeId node) {
     const std::uint64_t now_ms = clock_.now_ms();
     if (!count_unwanted_message(now_ms)) return;
     const auto [position, is_new] = paused_peers_.try_emplace(node);
     // Do not repeat the pause request at once: messages in flight keep arriving for a moment.
     if (!is_new && now_ms < position->second.last_request_ms + kResendIntervalMs) return;
     position->second = {now_ms};
-    host_.send_published(node, {PublishedKind::kPause});
+    host_.send_published(node, {PubSubMessageKind::kPause});
   }
   // Counts a message that arrived without subscribers. Returns whether its sender should pause.
   [[nodiscard]] bool count_unwanted_message(std::uint64_t now_ms) {
@@ -233,31 +235,31 @@ class Publishing {
   }
   // Handles a peer's Pub/Sub message, or a control message such as a pause or a subscriber count.
   void handle_message(NodeId from, Published& message);
-  void handle_answer(NodeId node, std::uint64_t number, std::string answer) {
-    const auto request = requests_.find(number);
-    if (request == requests_.end() || request->second.awaited_peers.erase(node) == 0) return;
+  void handle_query_reply(NodeId node, std::uint64_t number, std::string answer) {
+    const auto request = pending_queries_.find(number);
+    if (request == pending_queries_.end() || request->second.awaited_peers.erase(node) == 0) return;
     request->second.answers.push_back(std::move(answer));
-    complete_requests(number);
+    complete_queries(number);
   }
   // Completes the requests that have all their answers or have timed out. Skips requests numbered
   // below `number`. The `done` callbacks may call query_peers().
-  void complete_requests(std::uint64_t number = 0) {
-    for (auto each = requests_.lower_bound(number); each != requests_.end();) {
+  void complete_queries(std::uint64_t number = 0) {
+    for (auto each = pending_queries_.lower_bound(number); each != pending_queries_.end();) {
       number = each->first;
       if (each->second.awaited_peers.empty() || clock_.now_ms() >= each->second.deadline_ms) {
-        const Request ended = std::move(each->second);
-        requests_.erase(each);
+        const PeerQuery ended = std::move(each->second);
+        pending_queries_.erase(each);
         ended.done(ended.answers);
       }
-      each = requests_.upper_bound(number);
+      each = pending_queries_.upper_bound(number);
     }
   }
 
-  const NodeId self_;
+  const NodeId self_id_;
   const Clock& clock_;
   Host& host_;
   LocalSubscribers* subscribers_ = nullptr;
-  MessageOrder message_order_{
+  MessageReorderBuffer message_order_{
       clock_, [this](const auto&... message) { subscribers_->deliver(message...); }};
   SentMessage last_sent_message_;
   // The last Pub/Sub message that a script has published in each shard.
@@ -267,7 +269,7 @@ class Publishing {
   std::set<NodeId> uninterested_peers_;  // peers that want no messages from this node
   // The peers that this node has asked to stop sending Pub/Sub messages.
   std::map<NodeId, PausedPeer> paused_peers_;
-  std::map<std::uint64_t, Request> requests_;
+  std::map<std::uint64_t, PeerQuery> pending_queries_;
   std::uint64_t last_request_number_ = 0;
   // The number of messages that arrived without subscribers in the current one-second window.
   std::uint64_t unwanted_message_count_ = 0;
@@ -282,85 +284,86 @@ class Publishing {
 
 // ---- Sending ------------------------------------------------------------------------------------
 
-inline bool Publishing::publish(bool is_sharded, std::string_view channel, std::string_view text,
-                                GroupId shard) {
-  const MessageId id{self_, last_sent_message_.id.number + 1};
+inline bool PubSubRelay::publish(bool is_sharded, std::string_view channel, std::string_view text,
+                                 GroupId shard) {
+  const MessageId id{self_id_, last_sent_message_.id.number + 1};
   if (shard == GroupId{}) shard = group_of_last_script_;
   const MessageId after = id_if_recent(last_script_messages_[shard]);
   last_sent_message_ = {id, clock_.now_ms()};
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (uninterested_peers_.contains(node)) continue;
-    const PublishedKind kind = is_sharded ? PublishedKind::kShardMessage : PublishedKind::kMessage;
+    const PubSubMessageKind kind =
+        is_sharded ? PubSubMessageKind::kShardMessage : PubSubMessageKind::kMessage;
     host_.send_published(node, {kind, id.number, channel.size(), std::string(channel).append(text),
                                 Index{after.number}, shard});
   }
-  if (has_subscribers()) return message_order_.admit(id, after, is_sharded, channel, text);
+  if (has_subscribers()) return message_order_.admit_or_queue(id, after, is_sharded, channel, text);
   message_order_.mark_handled(id);
   return true;
 }
 
 // ---- Requests ----------------------------------------------------------------------------------
 
-inline void Publishing::query_peers(const std::string& request,
-                                    std::function<void(const Answers&)> done) {
+inline void PubSubRelay::query_peers(const std::string& request,
+                                     std::function<void(const Answers&)> done) {
   const std::uint64_t number = ++last_request_number_;
-  Request& pending = requests_[number];
-  pending.deadline_ms = clock_.now_ms() + kAnswerTimeoutMs;
+  PeerQuery& pending = pending_queries_[number];
+  pending.deadline_ms = clock_.now_ms() + kQueryTimeoutMs;
   pending.done = std::move(done);
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (!host_.is_connected(node)) continue;
     pending.awaited_peers.insert(node);
-    host_.send_published(node, {PublishedKind::kCountRequest, number, 0, request});
+    host_.send_published(node, {PubSubMessageKind::kCountRequest, number, 0, request});
   }
-  complete_requests(number);
+  complete_queries(number);
 }
 
 // ---- Receiving ----------------------------------------------------------------------------------
 
-inline void Publishing::handle_message(NodeId from, Published& message) {
+inline void PubSubRelay::handle_message(NodeId from, Published& message) {
   switch (message.kind) {
-    case PublishedKind::kPause:
+    case PubSubMessageKind::kPause:
       uninterested_peers_.insert(from);
       return;
-    case PublishedKind::kResume:
+    case PubSubMessageKind::kResume:
       uninterested_peers_.erase(from);
-      return host_.send_published(from, {PublishedKind::kResumed, message.number});
-    case PublishedKind::kResumed: {
+      return host_.send_published(from, {PubSubMessageKind::kResumed, message.number});
+    case PubSubMessageKind::kResumed: {
       const auto paused = paused_peers_.find(from);
       if (paused != paused_peers_.end() && paused->second.number == message.number)
         paused_peers_.erase(paused);
       return;
     }
-    case PublishedKind::kCountRequest:
+    case PubSubMessageKind::kCountRequest:
       return host_.send_published(
-          from, {PublishedKind::kCountReply, message.number, 0,
-                 subscribers_ != nullptr ? subscribers_->answer(message.body) : ""});
-    case PublishedKind::kCountReply:
-      return handle_answer(from, message.number, std::move(message.body));
-    case PublishedKind::kMessage:
-    case PublishedKind::kShardMessage:
+          from, {PubSubMessageKind::kCountReply, message.number, 0,
+                 subscribers_ != nullptr ? subscribers_->answer_count_query(message.body) : ""});
+    case PubSubMessageKind::kCountReply:
+      return handle_query_reply(from, message.number, std::move(message.body));
+    case PubSubMessageKind::kMessage:
+    case PubSubMessageKind::kShardMessage:
       break;
   }
   if (message.channel_size_bytes > message.body.size()) return;
   if (!has_subscribers()) {
     message_order_.mark_handled({from, message.number});
-    return ask_to_pause(from);
+    return request_pause_if_flooded(from);
   }
-  const bool is_sharded = message.kind == PublishedKind::kShardMessage;
+  const bool is_sharded = message.kind == PubSubMessageKind::kShardMessage;
   const std::string_view channel(message.body.data(), message.channel_size_bytes);
   const std::string_view text = std::string_view(message.body).substr(channel.size());
-  const MessageId after{log_source_id(message.after_group), message.after_entry.value};
-  if (message_order_.admit({from, message.number}, after, is_sharded, channel, text))
+  const MessageId after{script_publisher_id(message.after_group), message.after_entry.value};
+  if (message_order_.admit_or_queue({from, message.number}, after, is_sharded, channel, text))
     subscribers_->deliver(is_sharded, channel, text);
 }
 
 // ---- Who wants messages -------------------------------------------------------------------------
 
-inline bool Publishing::try_resume_all_peers() {
+inline bool PubSubRelay::try_resume_all_peers() {
   had_subscribers_at_ms_ = clock_.now_ms();
   bool is_waiting = false;
   for (auto& [node, paused] : paused_peers_) {
-    if (paused.number == 0) ask_to_resume(node, paused);
+    if (paused.number == 0) send_resume_request(node, paused);
     is_waiting = is_waiting || is_resume_pending(node, paused);
   }
   is_awaiting_resume_ = is_awaiting_resume_ || is_waiting;
@@ -368,25 +371,25 @@ inline bool Publishing::try_resume_all_peers() {
 }
 
 // Handles timeouts, and repeats unanswered resume requests, because messages may be lost.
-inline void Publishing::tick() {
+inline void PubSubRelay::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
-  complete_requests();
-  message_order_.release();
+  complete_queries();
+  message_order_.deliver_ready_messages();
   if (has_subscribers()) had_subscribers_at_ms_ = now_ms;
   for (auto& [node, paused] : paused_peers_) {
     const bool is_due = paused.number != 0 && now_ms >= paused.last_request_ms + kResendIntervalMs;
-    if (is_due && host_.is_connected(node)) ask_to_resume(node, paused);
+    if (is_due && host_.is_connected(node)) send_resume_request(node, paused);
   }
 }
 
 // Resets the state for a disconnected peer. The peer stays in `paused_peers_`, because it may not have
 // noticed the disconnection and may still withhold its messages.
-inline void Publishing::peer_down(NodeId peer) {
-  deliver();  // handle the messages of the ended stream before resetting the peer's state
-  message_order_.forget(peer);
+inline void PubSubRelay::on_peer_down(NodeId peer) {
+  deliver_received_messages();  // handle the messages of the ended stream before resetting the peer's state
+  message_order_.flush_and_forget_node(peer);
   uninterested_peers_.erase(peer);
-  for (auto& [number, request] : requests_) request.awaited_peers.erase(peer);
-  complete_requests();
+  for (auto& [number, request] : pending_queries_) request.awaited_peers.erase(peer);
+  complete_queries();
 }
 
 }  // namespace seshat

@@ -58,11 +58,11 @@ struct TraceHandle {
 struct RequestEvent {
   enum class Kind : std::uint8_t {
     // Each of the following kinds ends the current step of the trace and begins a new step.
-    kForward,      // a write was sent to the leader
-    kAskLeader,    // a read asks the leader which entry this node must have applied
-    kAskMajority,  // a read waits for a majority to confirm that this node still leads
-    kCatchUp,      // a read waits until this node has applied earlier writes
-    kExpire,       // a read has found an expired key, and waits for the log entry that removes it
+    kForward,            // a write was sent to the leader
+    kRequestReadIndex,   // a read asks the leader which entry this node must have applied
+    kConfirmLeadership,  // a read waits for a majority to confirm that this node still leads
+    kCatchUp,            // a read waits until this node has applied earlier writes
+    kExpire,  // a read has found an expired key, and waits for the log entry that removes it
     kReadMemory,
     kReadDisk,
     kReply,
@@ -94,11 +94,12 @@ class RaftListener {
   // Called before `message` is sent. The listener may add timing data (raft::FollowerTimes) to it.
   virtual void on_sending(GroupId group, raft::Message& message) = 0;
   // Starts tracing a request that another node has forwarded to this leader. The sender wants the
-  // trace only if the request takes at least `min_us`. A call of end_forwarded() must follow.
-  [[nodiscard]] virtual TraceHandle begin_forwarded(std::uint32_t /*min_us*/) { return {}; }
+  // trace only if the request takes at least `min_us`. A call of end_forwarded_trace() must follow.
+  [[nodiscard]] virtual TraceHandle begin_forwarded_trace(std::uint32_t /*min_us*/) { return {}; }
   // Ends the trace of a forwarded request and returns its steps. `index` is a write's log index.
-  [[nodiscard]] virtual std::vector<TraceStep> end_forwarded(const TraceHandle& /*request*/,
-                                                             GroupId /*group*/, Index /*index*/) {
+  [[nodiscard]] virtual std::vector<TraceStep> end_forwarded_trace(const TraceHandle& /*request*/,
+                                                                   GroupId /*group*/,
+                                                                   Index /*index*/) {
     return {};
   }
 

@@ -2,13 +2,13 @@
 // seshat/cluster/replica.hpp - one Raft group on one node: the Raft core, and the client requests
 // that wait for it.
 //
-//   propose, read ──> Replica ──> Waiter::done / readable / failed
+//   propose, read ──> Replica ──> Waiter::on_done / readable / failed
 //                        │
 //                   raft::Raft
-//                        │ pump()
+//                        │ process_ready()
 //   LogStore   Transport   Applier   SnapshotSender   Clock     <- see cluster/replica_io.hpp
 //
-// Inputs only change state. pump() then hands all their results to the disk, the network and the
+// Inputs only change state. process_ready() then hands all their results to the disk, the network and the
 // state machine, so that one iteration of the owner's loop makes one write and one message to each
 // peer. New proposals can be held back for a few iterations, so that more of them share a write.
 //
@@ -47,7 +47,7 @@ namespace seshat {
 // One Raft group on one node: the Raft core, and the client requests that wait for it.
 class Replica {
  public:
-  struct Environment {
+  struct Dependencies {
     const Clock& clock;
     LogStore& log_store;
     Transport& transport;
@@ -60,54 +60,54 @@ class Replica {
   };
 
   Replica(GroupId group, raft::Config config, raft::Restored restored,
-          std::uint64_t request_timeout_ms, Environment environment);
+          std::uint64_t request_timeout_ms, Dependencies environment);
 
   // ---- clients
   // Appends `data` to the log and returns the entry's index, which later reads pass as `after`. If
-  // the proposal is refused, calls waiter.failed() and returns 0.
+  // the proposal is refused, calls waiter.on_failed() and returns 0.
   Index propose(std::string data, Waiter& waiter);
   // Returns whether a linearizable read may access the state machine now. `after` is the index of
   // the caller's last write, which the read must see. The clock is read after the request has
   // arrived, so a pause of the process can't make an expired lease look valid.
-  [[nodiscard]] bool readable(Index after) {
+  [[nodiscard]] bool can_read_now(Index after) {
     if (has_disk_failed_) return false;
-    const auto index = raft_.lease_read(environment_.clock.now_ms());
+    const auto index = raft_.lease_read(dependencies_.clock.now_ms());
     return index && raft_.last_applied() >= std::max(*index, clamp_to_log(after));
   }
-  // Calls waiter.readable() as soon as readable(after) is true.
+  // Calls waiter.can_read_now() as soon as can_read_now(after) is true.
   void read(Index after, Waiter& waiter);
-  // Calls waiter.readable() as soon as this replica has applied all entries up to `index`. A
+  // Calls waiter.can_read_now() as soon as this replica has applied all entries up to `index`. A
   // follower uses it to serve a read, with an index that it got from the leader.
-  void read_at(Index index, Waiter& waiter);
+  void read_when_applied(Index index, Waiter& waiter);
 
   // ---- events
   void tick() {
-    raft_.tick(environment_.clock.now_ms());
-    report_step();
+    raft_.tick(dependencies_.clock.now_ms());
+    report_raft_state();
     expire_requests();
   }
   // Passes a peer's message to Raft.
   void receive(const raft::Message& message) {
-    if (environment_.listener != nullptr) environment_.listener->on_received(group_, message);
-    raft_.step(environment_.clock.now_ms(), message);
-    report_step();
+    if (dependencies_.listener != nullptr) dependencies_.listener->on_received(group_, message);
+    raft_.step(dependencies_.clock.now_ms(), message);
+    report_raft_state();
   }
   // Tells Raft that `peer` can't be reached.
-  void unreachable(NodeId peer) {
-    raft_.unreachable(environment_.clock.now_ms(), peer);
-    report_step();
+  void on_peer_unreachable(NodeId peer) {
+    raft_.unreachable(dependencies_.clock.now_ms(), peer);
+    report_raft_state();
   }
   void transfer_leadership(NodeId to = {}) {
-    raft_.transfer_leadership(environment_.clock.now_ms(), to);
+    raft_.transfer_leadership(dependencies_.clock.now_ms(), to);
   }
   // Starts a leadership transfer to `to` in a way that clients should not notice. If a
   // TransferPlanner is set, the planner handles the request.
-  void request_transfer(NodeId to) {
+  void request_leadership_transfer(NodeId to) {
     if (transfer_planner_.request) return transfer_planner_.request(to);
-    raft_.transfer_leadership(environment_.clock.now_ms(), to, true);
+    raft_.transfer_leadership(dependencies_.clock.now_ms(), to, true);
   }
   // Callbacks that let the code that owns this Replica prepare for a leadership transfer.
-  // request_transfer() calls `request`, and the owner calls transfer_leadership() when it is ready.
+  // request_leadership_transfer() calls `request`, and the owner calls transfer_leadership() when it is ready.
   struct TransferPlanner {
     // Requests a transfer to the given node. With node id 0, the owner chooses the new leader.
     std::function<void(NodeId)> request;
@@ -119,11 +119,11 @@ class Replica {
   [[nodiscard]] bool has_transfer_planner() const { return transfer_planner_.request != nullptr; }
   // Returns whether `node` is ready to become the group's leader. Always true without a
   // TransferPlanner.
-  [[nodiscard]] bool can_take_over(NodeId node) const {
+  [[nodiscard]] bool can_become_leader(NodeId node) const {
     return !has_transfer_planner() || transfer_planner_.can_take_over(node);
   }
   // Returns whether a leadership transfer is running or has been requested.
-  [[nodiscard]] bool is_transferring() const {
+  [[nodiscard]] bool is_transferring_leadership() const {
     return raft_.transferring() || (has_transfer_planner() && transfer_planner_.is_requested());
   }
   // Sends `peer` the commit index now instead of with the next heartbeat.
@@ -135,31 +135,32 @@ class Replica {
   // Makes an idle leader write to its disk, so that it notices if the disk has stalled.
   void probe_disk() { raft_.probe_disk(); }
   void on_synced(std::uint64_t write_id) {
-    if (has_listener()) report(RaftEvent::Kind::kSynced, {}, {}, write_id);
-    raft_.synced(environment_.clock.now_ms(), write_id);
-    report_step();
+    if (has_listener()) report_event(RaftEvent::Kind::kSynced, {}, {}, write_id);
+    raft_.synced(dependencies_.clock.now_ms(), write_id);
+    report_raft_state();
   }
   void on_applied(Index last, const std::vector<Outcome>& outcomes);
-  void on_fetched(NodeId peer, Term prev_log_term, std::vector<raft::Entry> entries) {
-    raft_.fetched(environment_.clock.now_ms(), peer, prev_log_term, std::move(entries));
+  void on_entries_fetched(NodeId peer, Term prev_log_term, std::vector<raft::Entry> entries) {
+    raft_.fetched(dependencies_.clock.now_ms(), peer, prev_log_term, std::move(entries));
   }
 
   // ---- members
   // Proposes a change of the group's members; see raft::Raft::change_members.
   raft::ProposeStatus change_members(std::vector<NodeId> voters, std::vector<NodeId> learners) {
     if (has_disk_failed_) return raft::ProposeStatus::kNotLeader;
-    return raft_.change_members(environment_.clock.now_ms(), std::move(voters), std::move(learners))
+    return raft_
+        .change_members(dependencies_.clock.now_ms(), std::move(voters), std::move(learners))
         .status;
   }
 
-  // Bootstraps the group with this node as its only voter; see raft::Raft::found_alone.
-  void found_alone() { raft_.found_alone(); }
+  // Bootstraps the group with this node as its only voter; see raft::Raft::bootstrap_as_sole_voter.
+  void bootstrap_as_sole_voter() { raft_.found_alone(); }
   void bootstrap(std::vector<NodeId> voters) { raft_.bootstrap(std::move(voters)); }
   // Makes this node the only voter of a group that has lost its majority for good.
-  void recover_alone() { raft_.recover_alone(environment_.clock.now_ms()); }
-  [[nodiscard]] GroupKind kind() const { return environment_.kind; }
+  void recover_as_sole_voter() { raft_.recover_alone(dependencies_.clock.now_ms()); }
+  [[nodiscard]] GroupKind kind() const { return dependencies_.kind; }
   // Returns whether the group has replicas on selected nodes instead of on all nodes.
-  [[nodiscard]] bool is_placed() const { return environment_.is_placed; }
+  [[nodiscard]] bool is_placed() const { return dependencies_.is_placed; }
 
   // ---- compaction and snapshots; see raft::Raft
   void on_compacted(Index first_index) { raft_.compacted(first_index); }
@@ -167,30 +168,30 @@ class Replica {
   // Reports the end of a snapshot transfer to `peer`. `installed` is the snapshot's index, or 0 on
   // failure.
   void on_snapshot_ended(NodeId peer, Index installed) {
-    raft_.snapshot_ended(environment_.clock.now_ms(), peer, installed);
-    report_step();
+    raft_.snapshot_ended(dependencies_.clock.now_ms(), peer, installed);
+    report_raft_state();
   }
   // Begins to install a snapshot. If it returns true, the owner must replace this group's log and
-  // state with the snapshot and then call on_installed().
-  [[nodiscard]] bool begin_install(const raft::Snapshot& snapshot);
-  // Begins to delete this replica after its removal from the group; see raft::Raft::begin_drop.
-  [[nodiscard]] std::optional<raft::Snapshot> begin_drop() {
-    return has_disk_failed_ ? std::nullopt : raft_.begin_drop(environment_.clock.now_ms());
+  // state with the snapshot and then call on_snapshot_installed().
+  [[nodiscard]] bool begin_snapshot_install(const raft::Snapshot& snapshot);
+  // Begins to delete this replica after its removal from the group; see raft::Raft::begin_replica_deletion.
+  [[nodiscard]] std::optional<raft::Snapshot> begin_replica_deletion() {
+    return has_disk_failed_ ? std::nullopt : raft_.begin_drop(dependencies_.clock.now_ms());
   }
   // Fails all waiting requests. Call it when this node is stopping or was removed from the group.
-  void refuse_waiting() { fail_all_waiting(Refusal::kNotLeader); }
+  void refuse_waiting_requests() { fail_all_waiting(Refusal::kNotLeader); }
   // Tells Raft that the snapshot has been installed.
-  void on_installed() {
-    raft_.installed(environment_.clock.now_ms());
-    report_step();
+  void on_snapshot_installed() {
+    raft_.installed(dependencies_.clock.now_ms());
+    report_raft_state();
   }
 
   // Passes Raft's pending output to the disk, the network and the state machine. With
   // `hold_proposals`, new proposals are held back, so that more of them share one disk write.
-  void pump(bool hold_proposals = false);
-  // Refuses all waiting and future requests. Call it when the disk has failed. pump() must not be
+  void process_ready(bool hold_proposals = false);
+  // Refuses all waiting and future requests. Call it when the disk has failed. process_ready() must not be
   // called afterwards.
-  void abandon() {
+  void on_disk_failed() {
     has_disk_failed_ = true;
     fail_all_waiting();
   }
@@ -199,33 +200,35 @@ class Replica {
   [[nodiscard]] GroupId group() const { return group_; }
   [[nodiscard]] const raft::Raft& raft() const { return raft_; }
   // Gives this group's log an equal share, 1/`parts`, of the memory limits in `total`.
-  void share_memory(const raft::Config& total, std::size_t parts) {
+  void set_log_memory_share(const raft::Config& total, std::size_t parts) {
     raft_.limit_log(total.max_log_memory_size_bytes / parts, total.applied_tail_size_bytes / parts);
   }
-  [[nodiscard]] bool has_lease() const { return raft_.has_lease(environment_.clock.now_ms()); }
+  [[nodiscard]] bool has_lease() const { return raft_.has_lease(dependencies_.clock.now_ms()); }
   // Returns whether a majority seems unreachable: this node stepped down for that reason, or it has
   // seen no leader for longer than the maximum election timeout.
   [[nodiscard]] bool lacks_quorum() const {
     if (raft_.leader() != NodeId{}) return false;
     if (raft_.lost_quorum()) return true;
-    const std::uint64_t leaderless_ms = environment_.clock.now_ms() - raft_.leaderless_since_ms();
+    const std::uint64_t leaderless_ms = dependencies_.clock.now_ms() - raft_.leaderless_since_ms();
     return leaderless_ms > raft_.config().election_timeout_max_ms;
   }
   [[nodiscard]] Leadership leadership() const {
     return {raft_.leader(), raft_.current_term(), lacks_quorum()};
   }
-  [[nodiscard]] std::size_t pending_requests() const { return proposals_.size() + reads_.size(); }
-  [[nodiscard]] std::size_t pending_proposals() const { return proposals_.size(); }
+  [[nodiscard]] std::size_t pending_request_count() const {
+    return proposals_.size() + reads_.size();
+  }
+  [[nodiscard]] std::size_t pending_proposal_count() const { return proposals_.size(); }
   // Returns how many proposals were refused or ended with an unknown outcome since the start.
-  [[nodiscard]] std::uint64_t failed_proposals() const { return failed_proposals_; }
+  [[nodiscard]] std::uint64_t failed_proposal_count() const { return failed_proposal_count_; }
   // Returns the most recent known leader, even during an election, or 0 if there was none yet.
   [[nodiscard]] NodeId last_leader() const { return last_leader_; }
   // Returns how often last_leader() has changed.
-  [[nodiscard]] std::uint64_t leader_changes() const { return leader_changes_; }
+  [[nodiscard]] std::uint64_t leader_change_count() const { return leader_change_count_; }
 
  private:
-  // A proposal's timeout grows by 1 ms for every kBytesPerTimeoutMs bytes of its size.
-  static constexpr std::size_t kBytesPerTimeoutMs = 4'000;
+  // A proposal's timeout grows by 1 ms for every kMinTransferBytesPerMs bytes of its size.
+  static constexpr std::size_t kMinTransferBytesPerMs = 4'000;
 
   struct Proposal {
     Index index;
@@ -234,7 +237,7 @@ class Replica {
     Waiter* waiter;  // null once the proposal has timed out
   };
   // A client's read that waits until this replica can serve it.
-  struct Read {
+  struct PendingRead {
     std::uint64_t deadline_ms;
     Index after;  // the index of the client's last write, which the read must see
     Waiter* waiter;
@@ -243,34 +246,35 @@ class Replica {
   };
 
   [[nodiscard]] bool has_listener() const {
-    return environment_.listener != nullptr && environment_.listener->is_listening;
+    return dependencies_.listener != nullptr && dependencies_.listener->is_listening;
   }
   // Reports an event to the listener. Call it only if has_listener().
-  void report(RaftEvent::Kind kind, Index first, Index last, std::uint64_t write_id = 0) const {
-    environment_.listener->on_event({kind, group_, first, last, write_id});
+  void report_event(RaftEvent::Kind kind, Index first, Index last,
+                    std::uint64_t write_id = 0) const {
+    dependencies_.listener->on_event({kind, group_, first, last, write_id});
   }
-  void report(RequestEvent::Kind kind, const Waiter& read, std::uint64_t round = 0) const {
-    environment_.listener->on_request({kind, read.traced().id, group_, round});
+  void report_event(RequestEvent::Kind kind, const Waiter& read, std::uint64_t round = 0) const {
+    dependencies_.listener->on_request({kind, read.trace_handle().id, group_, round});
   }
   // Tells the listener about the messages, the log write and the committed entries in `ready`.
   void report_ready(raft::Ready& ready) const {
     for (raft::Message& message : ready.messages)
-      environment_.listener->on_sending(group_, message);
+      dependencies_.listener->on_sending(group_, message);
     if (ready.write && !ready.write->entries.empty()) {
-      report(RaftEvent::Kind::kWriting, ready.write->entries.front().index,
-             ready.write->entries.back().index, ready.write->id);
+      report_event(RaftEvent::Kind::kWriting, ready.write->entries.front().index,
+                   ready.write->entries.back().index, ready.write->id);
     }
     if (!ready.committed.empty()) {
-      report(RaftEvent::Kind::kCommitted, ready.committed.front().index,
-             ready.committed.back().index);
+      report_event(RaftEvent::Kind::kCommitted, ready.committed.front().index,
+                   ready.committed.back().index);
     }
   }
   // Shows the current Raft state to the listener, if there is one.
-  void report_step() const {
-    if (has_listener()) environment_.listener->on_step(group_, raft_);
+  void report_raft_state() const {
+    if (has_listener()) dependencies_.listener->on_step(group_, raft_);
   }
   // Returns the reason to give when this replica can't serve a request as the leader.
-  [[nodiscard]] Refusal refusal() const {
+  [[nodiscard]] Refusal refusal_reason() const {
     if (has_disk_failed_) return Refusal::kStorage;
     return lacks_quorum() ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
@@ -287,10 +291,10 @@ class Replica {
   // Applies committed entries: synchronously if that is quick, and otherwise in the background.
   void apply(std::vector<raft::Entry> entries) {
     AwaitedEntries awaited = awaited_entries_in(entries);
-    if (const auto outcomes = environment_.applier.apply_now(group_, entries, awaited)) {
+    if (const auto outcomes = dependencies_.applier.apply_now(group_, entries, awaited)) {
       return on_applied(entries.back().index, *outcomes);
     }
-    environment_.applier.apply(group_, std::move(entries), std::move(awaited));
+    dependencies_.applier.apply(group_, std::move(entries), std::move(awaited));
   }
   // Returns which of `entries` have a proposer that waits for the reply.
   [[nodiscard]] AwaitedEntries awaited_entries_in(const std::vector<raft::Entry>& entries) const {
@@ -313,31 +317,31 @@ class Replica {
       confirmed_reads_.erase(confirmed_reads_.begin());
       Waiter* waiter = read->second.waiter;
       reads_.erase(read);
-      waiter->readable();
+      waiter->on_readable();
     }
   }
   void expire_requests();
   // Fails a proposal. The failure is counted in the statistics, unless it is only a redirect to the
   // leader.
-  void fail(Waiter& proposal, Refusal refusal) {
+  void fail_proposal(Waiter& proposal, Refusal refusal) {
     const bool is_redirect = refusal == Refusal::kNotLeader && raft_.leader() != NodeId{};
-    if (!is_redirect) ++failed_proposals_;
-    proposal.failed(refusal);
+    if (!is_redirect) ++failed_proposal_count_;
+    proposal.on_failed(refusal);
   }
   // Fails all waiting requests at once, for example when leadership is lost.
-  void fail_all_waiting() { fail_all_waiting(refusal()); }
+  void fail_all_waiting() { fail_all_waiting(refusal_reason()); }
   void fail_all_waiting(Refusal read_refusal) {
     for (const Proposal& proposal : std::exchange(proposals_, {})) {
-      if (proposal.waiter != nullptr) fail(*proposal.waiter, Refusal::kUnknown);
+      if (proposal.waiter != nullptr) fail_proposal(*proposal.waiter, Refusal::kUnknown);
     }
     confirmed_reads_.clear();
-    for (const auto& [id, read] : std::exchange(reads_, {})) read.waiter->failed(read_refusal);
+    for (const auto& [id, read] : std::exchange(reads_, {})) read.waiter->on_failed(read_refusal);
   }
   void check_leadership_change();
-  // Returns whether this node has lost leadership since the last pump(). This includes a node that
+  // Returns whether this node has lost leadership since the last process_ready(). This includes a node that
   // was elected, accepted a proposal and was deposed between two calls: another leader's entry may
   // have replaced that proposal.
-  [[nodiscard]] bool lost_leadership() const {
+  [[nodiscard]] bool has_lost_leadership() const {
     const bool leading = raft_.is_leader();
     if (was_leader_ && (!leading || raft_.current_term() != term_at_last_pump_)) return true;
     if (proposals_.empty()) return false;
@@ -346,20 +350,20 @@ class Replica {
 
   GroupId group_;
   std::uint64_t request_timeout_ms_;
-  Environment environment_;
+  Dependencies dependencies_;
   raft::Raft raft_;
   TransferPlanner transfer_planner_;
 
-  std::deque<Proposal> proposals_;       // proposals not yet applied, in index order
-  std::map<std::uint64_t, Read> reads_;  // waiting reads, by id
+  std::deque<Proposal> proposals_;              // proposals not yet applied, in index order
+  std::map<std::uint64_t, PendingRead> reads_;  // waiting reads, by id
   std::set<std::pair<Index, std::uint64_t>>
       confirmed_reads_;  // (index that must be applied, read id) of each confirmed read
   std::uint64_t next_read_id_ = 1;
   bool has_disk_failed_ = false;
-  std::uint64_t failed_proposals_ = 0;
-  std::uint64_t leader_changes_ = 0;
+  std::uint64_t failed_proposal_count_ = 0;
+  std::uint64_t leader_change_count_ = 0;
 
-  // The leadership state at the end of the last pump()
+  // The leadership state at the end of the last process_ready()
   Term term_at_last_pump_;
   NodeId leader_at_last_pump_;
   // The most recent known leader. It is kept while the group has no leader.
@@ -372,69 +376,70 @@ class Replica {
 // =================================================================================================
 
 inline Replica::Replica(GroupId group, raft::Config config, raft::Restored restored,
-                        std::uint64_t request_timeout_ms, Environment environment)
+                        std::uint64_t request_timeout_ms, Dependencies environment)
     : group_(group),
       request_timeout_ms_(request_timeout_ms),
-      environment_(environment),
-      raft_(std::move(config), std::move(restored), environment_.clock.now_ms()),
+      dependencies_(environment),
+      raft_(std::move(config), std::move(restored), dependencies_.clock.now_ms()),
       term_at_last_pump_(raft_.current_term()) {}
 
 inline Index Replica::propose(std::string data, Waiter& waiter) {
   if (has_disk_failed_) {
-    fail(waiter, Refusal::kStorage);
+    fail_proposal(waiter, Refusal::kStorage);
     return {};
   }
-  const std::uint64_t now_ms = environment_.clock.now_ms();
-  const std::uint64_t deadline_ms = now_ms + request_timeout_ms_ + data.size() / kBytesPerTimeoutMs;
+  const std::uint64_t now_ms = dependencies_.clock.now_ms();
+  const std::uint64_t deadline_ms =
+      now_ms + request_timeout_ms_ + data.size() / kMinTransferBytesPerMs;
   const raft::Proposed proposed =
       raft_.propose(now_ms, std::make_shared<const std::string>(std::move(data)));
   if (proposed.status == raft::ProposeStatus::kAccepted) {
-    if (has_listener()) report(RaftEvent::Kind::kProposed, proposed.index, proposed.index);
-    report_step();
+    if (has_listener()) report_event(RaftEvent::Kind::kProposed, proposed.index, proposed.index);
+    report_raft_state();
     proposals_.push_back({proposed.index, proposed.term, deadline_ms, &waiter});
     return proposed.index;
   }
   const bool full = proposed.status == raft::ProposeStatus::kLogFull;
-  fail(waiter, full ? Refusal::kLogFull : refusal());
+  fail_proposal(waiter, full ? Refusal::kLogFull : refusal_reason());
   return {};
 }
 
 inline void Replica::read(Index after, Waiter& waiter) {
-  const std::uint64_t now_ms = environment_.clock.now_ms();
+  const std::uint64_t now_ms = dependencies_.clock.now_ms();
   const std::uint64_t id = next_read_id_++;
-  if (has_disk_failed_ || !raft_.read(now_ms, id)) return waiter.failed(refusal());
+  if (has_disk_failed_ || !raft_.read(now_ms, id)) return waiter.on_failed(refusal_reason());
   if (has_listener()) {
     using Kind = RequestEvent::Kind;
-    report(raft_.has_lease(now_ms) ? Kind::kCatchUp : Kind::kAskMajority, waiter);
+    report_event(raft_.has_lease(now_ms) ? Kind::kCatchUp : Kind::kConfirmLeadership, waiter);
   }
-  reads_.emplace(id, Read{now_ms + request_timeout_ms_, clamp_to_log(after), &waiter});
+  reads_.emplace(id, PendingRead{now_ms + request_timeout_ms_, clamp_to_log(after), &waiter});
 }
 
-inline void Replica::read_at(Index index, Waiter& waiter) {
-  if (has_disk_failed_) return waiter.failed(refusal());
-  if (raft_.last_applied() >= index) return waiter.readable();
-  if (has_listener()) report(RequestEvent::Kind::kCatchUp, waiter);
+inline void Replica::read_when_applied(Index index, Waiter& waiter) {
+  if (has_disk_failed_) return waiter.on_failed(refusal_reason());
+  if (raft_.last_applied() >= index) return waiter.on_readable();
+  if (has_listener()) report_event(RequestEvent::Kind::kCatchUp, waiter);
   const std::uint64_t id = next_read_id_++;
-  const std::uint64_t deadline_ms = environment_.clock.now_ms() + request_timeout_ms_;
-  reads_.emplace(id, Read{deadline_ms, {}, &waiter});
+  const std::uint64_t deadline_ms = dependencies_.clock.now_ms() + request_timeout_ms_;
+  reads_.emplace(id, PendingRead{deadline_ms, {}, &waiter});
   await_applied(id, index);
 }
 
-// Begins to install `snapshot`. Calls pump() first, so that earlier writes reach the disk before
+// Begins to install `snapshot`. Calls process_ready() first, so that earlier writes reach the disk before
 // the snapshot replaces the log.
-inline bool Replica::begin_install(const raft::Snapshot& snapshot) {
+inline bool Replica::begin_snapshot_install(const raft::Snapshot& snapshot) {
   if (has_disk_failed_) return false;
-  pump();
-  const bool begins = raft_.begin_install(environment_.clock.now_ms(), snapshot);
-  report_step();
+  process_ready();
+  const bool begins = raft_.begin_install(dependencies_.clock.now_ms(), snapshot);
+  report_raft_state();
   return begins;
 }
 
 inline void Replica::on_applied(Index last, const std::vector<Outcome>& outcomes) {
-  if (has_listener()) report(RaftEvent::Kind::kApplied, {}, last);
-  raft_.applied(environment_.clock.now_ms(), last);
+  if (has_listener()) report_event(RaftEvent::Kind::kApplied, {}, last);
+  raft_.applied(dependencies_.clock.now_ms(), last);
   raft_.hand_out_again();  // the next Ready repeats the unapplied entries of the batch
-  report_step();
+  report_raft_state();
   const Index first = last + 1 - outcomes.size();
   while (!proposals_.empty() && proposals_.front().index <= last) {
     const Proposal proposal = proposals_.front();
@@ -442,27 +447,27 @@ inline void Replica::on_applied(Index last, const std::vector<Outcome>& outcomes
     // The proposal belongs to the current term, because older proposals were failed when this node
     // lost leadership.
     raft::require(proposal.index >= first, "an entry that somebody waits for was never applied");
-    if (proposal.waiter != nullptr) proposal.waiter->done(outcomes[proposal.index - first]);
+    if (proposal.waiter != nullptr) proposal.waiter->on_done(outcomes[proposal.index - first]);
   }
   serve_applied_reads();
 }
 
-inline void Replica::pump(bool hold_proposals) {
+inline void Replica::process_ready(bool hold_proposals) {
   raft_.hold_proposals(hold_proposals);
   while (raft_.has_ready()) {
-    raft::Ready ready = raft_.take_ready(environment_.clock.now_ms());
-    report_step();
+    raft::Ready ready = raft_.take_ready(dependencies_.clock.now_ms());
+    report_raft_state();
     if (has_listener()) report_ready(ready);
     for (raft::Message& message : ready.messages) {
-      environment_.transport.send(group_, std::move(message));
+      dependencies_.transport.send(group_, std::move(message));
     }
-    if (ready.write) environment_.log_store.append(group_, std::move(*ready.write));
+    if (ready.write) dependencies_.log_store.append(group_, std::move(*ready.write));
     if (!ready.committed.empty()) apply(std::move(ready.committed));
-    for (const raft::Fetch& fetch : ready.fetches) environment_.log_store.fetch(group_, fetch);
-    for (const NodeId peer : ready.snapshots) environment_.snapshots.send_snapshot(group_, peer);
+    for (const raft::Fetch& fetch : ready.fetches) dependencies_.log_store.fetch(group_, fetch);
+    for (const NodeId peer : ready.snapshots) dependencies_.snapshots.send_snapshot(group_, peer);
     for (const raft::ReadResult& result : ready.reads) confirm_read(result);
   }
-  // Delay new proposals until the next pump(), so that they form one batch. Otherwise Raft would
+  // Delay new proposals until the next process_ready(), so that they form one batch. Otherwise Raft would
   // send a small batch whenever it responds to a peer.
   raft_.hold_proposals(true);
   check_leadership_change();
@@ -476,48 +481,48 @@ inline void Replica::confirm_read(const raft::ReadResult& result) {
   if (result.ok) {
     const Index index = std::max(result.index, found->second.after);
     if (has_listener()) {
-      report(RequestEvent::Kind::kConfirmed, *waiter, result.round);
-      if (raft_.last_applied() < index) report(RequestEvent::Kind::kCatchUp, *waiter);
+      report_event(RequestEvent::Kind::kConfirmed, *waiter, result.round);
+      if (raft_.last_applied() < index) report_event(RequestEvent::Kind::kCatchUp, *waiter);
     }
     return await_applied(result.id, index);
   }
   reads_.erase(found);
-  waiter->failed(refusal());
+  waiter->on_failed(refusal_reason());
 }
 
 // Fails the requests that have timed out, in order of arrival. A large proposal has a longer
 // timeout, and so also delays the timeouts of the proposals after it.
 inline void Replica::expire_requests() {
-  const std::uint64_t now_ms = environment_.clock.now_ms();
+  const std::uint64_t now_ms = dependencies_.clock.now_ms();
   // Iterate by position, because a waiter may propose again, which invalidates iterators.
   for (std::size_t i = 0; i < proposals_.size() && proposals_[i].deadline_ms <= now_ms; ++i) {
     // The proposal stays in the queue, because it may still be applied.
     Waiter* waiter = std::exchange(proposals_[i].waiter, nullptr);
-    if (waiter != nullptr) fail(*waiter, Refusal::kTimeout);
+    if (waiter != nullptr) fail_proposal(*waiter, Refusal::kTimeout);
   }
   while (!reads_.empty() && reads_.begin()->second.deadline_ms <= now_ms) {
     const auto [id, read] = *reads_.begin();
     reads_.erase(reads_.begin());
     if (read.awaited_index) confirmed_reads_.erase({*read.awaited_index, id});
-    read.waiter->failed(Refusal::kTimeout);
+    read.waiter->on_failed(Refusal::kTimeout);
   }
 }
 
 inline void Replica::check_leadership_change() {
-  const bool lost = lost_leadership();
+  const bool lost = has_lost_leadership();
   const bool leading = raft_.is_leader();
   const bool changed = leading != was_leader_ || raft_.leader() != leader_at_last_pump_ ||
                        raft_.current_term() != term_at_last_pump_;
   was_leader_ = leading;
   if (raft_.leader() != NodeId{} && raft_.leader() != last_leader_) {
     last_leader_ = raft_.leader();
-    ++leader_changes_;
+    ++leader_change_count_;
   }
   leader_at_last_pump_ = raft_.leader();
   term_at_last_pump_ = raft_.current_term();
   if (lost) fail_all_waiting();
-  if (changed && has_listener()) report(RaftEvent::Kind::kLeaderChanged, {}, {});
-  if (changed) environment_.observer.leadership_changed(group_);
+  if (changed && has_listener()) report_event(RaftEvent::Kind::kLeaderChanged, {}, {});
+  if (changed) dependencies_.observer.on_leadership_changed(group_);
 }
 
 }  // namespace seshat

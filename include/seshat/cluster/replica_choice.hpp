@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/replica_choice.hpp - which nodes should have a replica of which shard.
 //
-//   complete_replicas()   what must change: nodes that leave lose their replicas, and each shard
+//   restore_replication_factor()   what must change: nodes that leave lose their replicas, and each shard
 //                         gets as many as it should have
-//   move_one_replica()    what should change: no two replicas of a shard in one zone, and about
+//   rebalance_one_replica()    what should change: no two replicas of a shard in one zone, and about
 //                         the same number on each node
 //
 // Only the number of replicas counts, not their size or load. A replica moves only to a node that
@@ -28,7 +28,7 @@ namespace seshat {
 struct ReplicaHost {
   std::string zone = {};  // the failure domain, such as a rack; empty: a zone of its own
   bool is_reachable = true;
-  bool has_room = true;  // the node has enough free disk space
+  bool has_disk_space = true;  // the node has enough free disk space
 };
 using ReplicaHosts = std::map<NodeId, ReplicaHost>;
 
@@ -60,7 +60,7 @@ inline void add_replica(GroupInfo& shard, NodeId node) {
 
 // Removes the replicas on nodes that are not in `hosts`, then fills each shard up to the
 // replication factor. With fewer hosts than that, each host gets a replica.
-inline void complete_replicas(ShardMap& map, const ReplicaHosts& hosts) {
+inline void restore_replication_factor(ShardMap& map, const ReplicaHosts& hosts) {
   for (GroupInfo& shard : map.shards) {
     std::erase_if(shard.replicas, [&](NodeId node) { return !hosts.contains(node); });
   }
@@ -68,7 +68,7 @@ inline void complete_replicas(ShardMap& map, const ReplicaHosts& hosts) {
   for (GroupInfo& shard : map.shards) {
     const auto cost = [&](const auto& host) {
       return std::tuple(choice_detail::has_replica_on(shard, host.first), !host.second.is_reachable,
-                        !host.second.has_room,
+                        !host.second.has_disk_space,
                         choice_detail::replicas_in_zone_of(shard, host.first, {}, hosts),
                         choice_detail::replica_count_on(map, host.first));
     };
@@ -79,8 +79,8 @@ inline void complete_replicas(ShardMap& map, const ReplicaHosts& hosts) {
 }
 
 // Moves the one replica that most improves zone diversity or balance. Returns false if no move
-// would improve either. Call it after complete_replicas().
-inline bool move_one_replica(ShardMap& map, const ReplicaHosts& hosts) {
+// would improve either. Call it after restore_replication_factor().
+inline bool rebalance_one_replica(ShardMap& map, const ReplicaHosts& hosts) {
   std::map<NodeId, std::ptrdiff_t> counts;
   for (const auto& [node, host] : hosts) counts[node] = choice_detail::replica_count_on(map, node);
   // Rank moves by zone diversity, then by balance, then by whether the preferred leader stays.
@@ -89,7 +89,7 @@ inline bool move_one_replica(ShardMap& map, const ReplicaHosts& hosts) {
   for (GroupInfo& shard : map.shards) {
     for (const NodeId from : shard.replicas) {
       for (const auto& [to, count] : counts) {
-        if (choice_detail::has_replica_on(shard, to) || !hosts.at(to).has_room) continue;
+        if (choice_detail::has_replica_on(shard, to) || !hosts.at(to).has_disk_space) continue;
         const std::tuple gain(choice_detail::replicas_in_zone_of(shard, from, from, hosts) -
                                   choice_detail::replicas_in_zone_of(shard, to, from, hosts),
                               counts[from] - count, from != shard.preferred_leader);

@@ -78,31 +78,31 @@ struct Outcome {
 
   // Indicates that a multi-shard transaction was refused because an import has made the database
   // read-only. The outcome's `kind` is kNone.
-  struct Importing {
-    friend bool operator==(Importing, Importing) = default;
+  struct RefusedByImport {
+    friend bool operator==(RefusedByImport, RefusedByImport) = default;
   };
   // The timestamp up to which a shard treats multi-shard transactions as aborted. The coordinator
   // must retry its commit with a later timestamp. The outcome's `kind` is kRetry.
   enum class AbortedUntilStamp : std::uint64_t {};
   // What has happened to a shard's rows of keys that it does not own after a key move: they are
   // deleted, being deleted, or kept. The outcome's `kind` is kReply.
-  enum class UnownedRows : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
+  enum class UnownedRowsState : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
   // Extra information about an outcome. It holds the entry's own log index (Index) if the operation
   // must be retried, or if a script has published a Pub/Sub message.
-  using Detail =
-      std::variant<std::monostate, Index, Limit, Importing, AbortedUntilStamp, UnownedRows>;
+  using Detail = std::variant<std::monostate, Index, Limit, RefusedByImport, AbortedUntilStamp,
+                              UnownedRowsState>;
 
   Kind kind = Kind::kOk;
   std::int64_t integer = 0;  // the result if `kind` is kInteger
   std::string reply = {};
-  bool was_slow = false;    // applying this entry delayed other entries
-  std::string called = {};  // the commands that a script called (kv/called_commands.hpp)
+  bool was_slow = false;             // applying this entry delayed other entries
+  std::string called_commands = {};  // the commands that a script called (kv/called_commands.hpp)
 
   Detail detail = {};
 
   // Returns `detail` if it holds a `Type`, or else a zero value.
   template <class Type>
-  [[nodiscard]] Type get() const {
+  [[nodiscard]] Type detail_as() const {
     return std::holds_alternative<Type>(detail) ? std::get<Type>(detail) : Type{};
   }
 
@@ -111,26 +111,26 @@ struct Outcome {
 
 // Encodes `outcome.integer` or `outcome.detail` as one number, because the two share a field in the
 // peer protocol.
-[[nodiscard]] inline std::int64_t wire_number_of(const Outcome& outcome) {
-  if (std::holds_alternative<Outcome::Importing>(outcome.detail)) return 1;
-  return outcome.integer + outcome.get<Outcome::Limit>() +
-         static_cast<std::int64_t>(outcome.get<Index>().value) +
-         static_cast<std::int64_t>(outcome.get<Outcome::AbortedUntilStamp>()) +
-         static_cast<std::int64_t>(outcome.get<Outcome::UnownedRows>());
+[[nodiscard]] inline std::int64_t encode_integer_or_detail(const Outcome& outcome) {
+  if (std::holds_alternative<Outcome::RefusedByImport>(outcome.detail)) return 1;
+  return outcome.integer + outcome.detail_as<Outcome::Limit>() +
+         static_cast<std::int64_t>(outcome.detail_as<Index>().value) +
+         static_cast<std::int64_t>(outcome.detail_as<Outcome::AbortedUntilStamp>()) +
+         static_cast<std::int64_t>(outcome.detail_as<Outcome::UnownedRowsState>());
 }
 
-// Decodes a result of wire_number_of() into `outcome`, whose `kind` and `reply` must already be
+// Decodes a result of encode_integer_or_detail() into `outcome`, whose `kind` and `reply` must already be
 // set. `type` is the type of the operation that produced the outcome.
-inline void decode_wire_number(Outcome& outcome, std::int64_t number, OperationType type) {
+inline void decode_integer_or_detail(Outcome& outcome, std::int64_t number, OperationType type) {
   using Kind = Outcome::Kind;
   if (number == 0 || outcome.kind <= Kind::kInteger) {
     outcome.integer = number;
   } else if (outcome.kind == Kind::kTooLarge) {
     outcome.detail = static_cast<Outcome::Limit>(number);
   } else if (outcome.kind == Kind::kNone) {
-    outcome.detail = Outcome::Importing{};
+    outcome.detail = Outcome::RefusedByImport{};
   } else if (type == OperationType::kMoveStep) {
-    outcome.detail = static_cast<Outcome::UnownedRows>(number);
+    outcome.detail = static_cast<Outcome::UnownedRowsState>(number);
   } else if (outcome.kind == Kind::kRetry && outcome.reply.empty()) {
     outcome.detail = static_cast<Outcome::AbortedUntilStamp>(number);
   } else {
@@ -185,26 +185,26 @@ enum class Refusal : std::uint8_t {
   return refusal == Refusal::kUnknown || refusal == Refusal::kTimeout;
 }
 
-// Receives the result of one request. Exactly one of done(), readable() and failed() is called,
+// Receives the result of one request. Exactly one of on_done(), on_readable() and on_failed() is called,
 // once, perhaps before propose() or read() returns. The Waiter must live until that callback, which
 // may start new proposals and reads.
 class Waiter {
  public:
   // Called when the proposal has been committed and applied.
-  virtual void done(const Outcome& outcome) = 0;
+  virtual void on_done(const Outcome& outcome) = 0;
   // Called when the read may access the state machine.
-  virtual void readable() = 0;
+  virtual void on_readable() = 0;
   // Called when the request was refused, or its outcome is unknown.
-  virtual void failed(Refusal refusal) = 0;
-  // Returns whether done() needs Outcome::reply. Returns false if the client has disconnected.
+  virtual void on_failed(Refusal refusal) = 0;
+  // Returns whether on_done() needs Outcome::reply. Returns false if the client has disconnected.
   [[nodiscard]] virtual bool wants_reply() const { return true; }
   // Returns whether the client is assumed to follow MOVED redirects, because it has queried the
   // cluster topology. The result matters only with client.on_follower = "auto".
-  [[nodiscard]] virtual bool follows_moved() const { return false; }
+  [[nodiscard]] virtual bool follows_redirects() const { return false; }
   // Returns whether a follower must forward this request, whatever client.on_follower says.
-  [[nodiscard]] virtual bool is_forwarded() const { return false; }
+  [[nodiscard]] virtual bool must_be_forwarded() const { return false; }
   // Returns the trace of the request. Called only while a RaftListener is listening.
-  [[nodiscard]] virtual TraceHandle traced() const { return {}; }
+  [[nodiscard]] virtual TraceHandle trace_handle() const { return {}; }
 
  protected:
   ~Waiter() = default;
@@ -223,7 +223,7 @@ struct Leadership {
 class LeadershipObserver {
  public:
   virtual ~LeadershipObserver() = default;
-  virtual void leadership_changed(GroupId group) = 0;
+  virtual void on_leadership_changed(GroupId group) = 0;
 };
 
 }  // namespace seshat

@@ -62,7 +62,7 @@ class SnapshotExchange final : public SnapshotSender {
     std::uint64_t max_bytes_per_second = 0;  // for each transfer; 0: no limit
   };
   // The services that SnapshotExchange depends on.
-  struct Environment {
+  struct Dependencies {
     SnapshotStore& store;
     SnapshotTransport* peers;  // null: this node has no peers
     const Membership& membership;
@@ -73,13 +73,13 @@ class SnapshotExchange final : public SnapshotSender {
     std::function<std::string(NodeId)> dial_addr;
   };
 
-  SnapshotExchange(Options options, Environment environment, const Logger& logger)
+  SnapshotExchange(Options options, Dependencies environment, const Logger& logger)
       : options_(options),
-        environment_(std::move(environment)),
-        logger_(logger.of(LogComponent::kCluster)) {}
+        dependencies_(std::move(environment)),
+        logger_(logger.for_component(LogComponent::kCluster)) {}
 
   // Sets the transport. A node calls it if it opens its peer port after creating this object.
-  void connect(SnapshotTransport& peers) { environment_.peers = &peers; }
+  void set_transport(SnapshotTransport& peers) { dependencies_.peers = &peers; }
   // Sets the replicas of this node. Call it before any other function.
   void set_replicas(std::map<GroupId, Replica*> replicas) { replicas_ = std::move(replicas); }
 
@@ -98,18 +98,19 @@ class SnapshotExchange final : public SnapshotSender {
 
   // ---- the leader
   void send_snapshot(GroupId group, NodeId peer) override;
-  void handle_log_compacted(GroupId group, Index first_index) {
-    Replica* replica = find(group);
+  void on_log_compacted(GroupId group, Index first_index) {
+    Replica* replica = find_replica(group);
     if (replica != nullptr) replica->on_compacted(first_index);
     logger_.debug("compacted the log", {{"group", group}, {"first_index", first_index}});
   }
 
   // ---- the follower: see PeerEvents and StoreEvents
   // Handles a leader's offer of a snapshot: refuses the offer, or starts or resumes the transfer.
-  void offered(const SnapshotOffer& offer, std::function<void(SnapshotAnswer)> answer);
+  void on_snapshot_offered(const SnapshotOffer& offer,
+                           std::function<void(SnapshotOfferDecision)> answer);
   // Starts installing a snapshot whose rows have all arrived. `done` receives the final reply.
-  void received(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
-                std::function<void(SnapshotReply)> done);
+  void on_snapshot_received(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
+                            std::function<void(SnapshotReply)> done);
   void on_connection_lost(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
                           const std::string& reason);
   void on_receive_failed(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
@@ -131,7 +132,7 @@ class SnapshotExchange final : public SnapshotSender {
   static constexpr std::uint64_t kRetryDelayMs = 1'000;
   static constexpr std::uint64_t kRetriesBeforeBackoff = 30;
   // The minimum time between two deletions of local replicas.
-  static constexpr std::uint64_t kPauseBetweenDropsMs = 250;
+  static constexpr std::uint64_t kReplicaDropIntervalMs = 250;
   // How long an unused or partly received snapshot is kept.
   static constexpr std::uint64_t kIdleSnapshotTimeoutMs = 60'000;
 
@@ -144,7 +145,7 @@ class SnapshotExchange final : public SnapshotSender {
   };
   // Lets the log exceed its size limit while a member that was sent a snapshot still needs the
   // entries after that snapshot.
-  struct LogHold {
+  struct LogRetention {
     std::uint64_t size_bytes = 0;  // size of the snapshot
     std::uint64_t last_reachable_at_ms = 0;
   };
@@ -160,31 +161,32 @@ class SnapshotExchange final : public SnapshotSender {
     [[nodiscard]] bool is_idle() const { return idle_since_ms != 0 && writer.use_count() <= 1; }
   };
 
-  [[nodiscard]] Replica* find(GroupId group) const {
+  [[nodiscard]] Replica* find_replica(GroupId group) const {
     const auto found = replicas_.find(group);
     return found == replicas_.end() ? nullptr : found->second;
   }
-  [[nodiscard]] std::optional<raft::PeerStatus> status_of(GroupAndPeer route) const {
-    for (const raft::PeerStatus& peer : find(route.first)->raft().peers()) {
+  [[nodiscard]] std::optional<raft::PeerStatus> peer_status(GroupAndPeer route) const {
+    for (const raft::PeerStatus& peer : find_replica(route.first)->raft().peers()) {
       if (peer.id == route.second) return peer;
     }
     return std::nullopt;
   }
   void retry_due_transfers() {
-    const std::uint64_t now_ms = environment_.clock.now_ms();
+    const std::uint64_t now_ms = dependencies_.clock.now_ms();
     for (const auto& [route, sending] : std::map(outgoing_transfers_)) {
       if (!sending.retry_at_ms || *sending.retry_at_ms > now_ms) continue;
       outgoing_transfers_.erase(route);
-      find(route.first)->on_snapshot_ended(route.second, {});  // Raft may request a snapshot again
+      find_replica(route.first)
+          ->on_snapshot_ended(route.second, {});  // Raft may request a snapshot again
     }
   }
   // Discards idle incoming snapshots that are no longer needed or have timed out.
   void drop_abandoned_snapshots() {
-    const std::uint64_t now_ms = environment_.clock.now_ms();
+    const std::uint64_t now_ms = dependencies_.clock.now_ms();
     std::vector<GroupId> abandoned;
     for (const auto& [group, incoming] : incoming_transfers_) {
       if (!incoming.is_idle()) continue;
-      const bool needed = find(group)->raft().needs(incoming.metadata.snapshot);
+      const bool needed = find_replica(group)->raft().needs(incoming.metadata.snapshot);
       if (!needed || now_ms > incoming.idle_since_ms + kIdleSnapshotTimeoutMs)
         abandoned.push_back(group);
     }
@@ -200,9 +202,9 @@ class SnapshotExchange final : public SnapshotSender {
                                             Index compactable) const {
     const auto compacted_at = last_compaction_at_ms_.find(group);
     return compacted_at != last_compaction_at_ms_.end() &&
-           environment_.clock.now_ms() < compacted_at->second + 1000 &&
+           dependencies_.clock.now_ms() < compacted_at->second + 1000 &&
            log.last_index < log.first_index + options_.snapshot_interval_entries &&
-           environment_.store.log_size_until(group, compactable) > early_compaction_bytes();
+           dependencies_.store.log_size_until(group, compactable) > early_compaction_bytes();
   }
   // Returns the size of removable entries above which a fast-growing log is compacted early.
   [[nodiscard]] std::uint64_t early_compaction_bytes() const {
@@ -211,7 +213,7 @@ class SnapshotExchange final : public SnapshotSender {
   // Returns the size above which a group's log is compacted. While all logs together exceed the
   // limit, the limit is divided equally among the data groups.
   [[nodiscard]] std::uint64_t compaction_threshold_bytes() const {
-    const SnapshotStore& store = environment_.store;
+    const SnapshotStore& store = dependencies_.store;
     const std::uint64_t limit_bytes =
         std::min(options_.snapshot_interval_bytes, options_.max_log_size_bytes) /
         (store.disk_low() ? 10 : 1);
@@ -222,29 +224,29 @@ class SnapshotExchange final : public SnapshotSender {
   }
   [[nodiscard]] std::uint64_t max_log_size_bytes(GroupId group) const {
     std::uint64_t held_bytes = 0;
-    for (const auto& [route, hold] : log_holds_) {
+    for (const auto& [route, hold] : log_retentions_) {
       if (route.first == group) held_bytes = std::max(held_bytes, hold.size_bytes);
     }
-    return options_.max_log_size_bytes + (environment_.store.disk_low() ? 0 : held_bytes);
+    return options_.max_log_size_bytes + (dependencies_.store.disk_low() ? 0 : held_bytes);
   }
   // Stops keeping extra log entries for the snapshot receivers that no longer need them.
-  void release_log_holds() {
-    for (auto at = log_holds_.begin(); at != log_holds_.end();) {
-      at = renew_hold(at->first, at->second) ? std::next(at) : log_holds_.erase(at);
+  void expire_log_retentions() {
+    for (auto at = log_retentions_.begin(); at != log_retentions_.end();) {
+      at = renew_log_retention(at->first, at->second) ? std::next(at) : log_retentions_.erase(at);
     }
   }
   // Updates `hold`, and returns whether extra log entries must still be kept for a peer that was
   // sent a snapshot. They are kept as long as compacting the log to max_log_size_bytes would delete
   // the peer's last entry, whose term AppendEntries needs.
-  [[nodiscard]] bool renew_hold(GroupAndPeer route, LogHold& hold) const {
-    const raft::Raft& raft = find(route.first)->raft();
-    const auto peer = status_of(route);
+  [[nodiscard]] bool renew_log_retention(GroupAndPeer route, LogRetention& hold) const {
+    const raft::Raft& raft = find_replica(route.first)->raft();
+    const auto peer = peer_status(route);
     if (!raft.is_leader() || !peer) return false;
-    const std::uint64_t now_ms = environment_.clock.now_ms();
+    const std::uint64_t now_ms = dependencies_.clock.now_ms();
     if (peer->reachable) hold.last_reachable_at_ms = now_ms;
     if (now_ms - hold.last_reachable_at_ms > raft.config().keep_log_for_ms) return false;
     if (peer->needs_snapshot || outgoing_transfers_.contains(route)) return true;
-    const SnapshotStore& store = environment_.store;
+    const SnapshotStore& store = dependencies_.store;
     return peer->match_index <= store.cut_point(route.first, options_.max_log_size_bytes) ||
            peer->match_index < store.log_stats(route.first).first_index;
   }
@@ -252,7 +254,7 @@ class SnapshotExchange final : public SnapshotSender {
   // member.
   void stop_unneeded_transfers() {
     for (const auto& [route, sending] : std::map(outgoing_transfers_)) {
-      const raft::Raft& raft = find(route.first)->raft();
+      const raft::Raft& raft = find_replica(route.first)->raft();
       if (raft.is_leader() && raft.configuration().has(route.second)) continue;
       if (sending.transfer) sending.transfer->cancel();
       outgoing_transfers_.erase(route);
@@ -263,13 +265,13 @@ class SnapshotExchange final : public SnapshotSender {
   using BuildCallback = std::function<void(const Result<SnapshotMetadata>&)>;
   // Starts building a snapshot. `on_result`, if set, receives the result before the snapshot is
   // sent to the members that wait for it.
-  void start_build(GroupId group, const BuildCallback& on_result) {
+  void start_snapshot_build(GroupId group, const BuildCallback& on_result) {
     groups_building_snapshot_.insert(group);
     const ClusterMembership membership =
-        environment_.membership.record().value_or(ClusterMembership{});
-    environment_.store.build_snapshot(
+        dependencies_.membership.record().value_or(ClusterMembership{});
+    dependencies_.store.build_snapshot(
         group, membership, [this, group, on_result](Result<SnapshotMetadata> snapshot) {
-          environment_.post([this, group, on_result, snapshot = std::move(snapshot)] {
+          dependencies_.post([this, group, on_result, snapshot = std::move(snapshot)] {
             if (on_result) on_result(snapshot);
             on_snapshot_built(group, snapshot);
           });
@@ -291,17 +293,17 @@ class SnapshotExchange final : public SnapshotSender {
     OutgoingTransfer& sending = outgoing_transfers_[route];
     sending.transfer = nullptr;
     sending.attempt = next_attempt_id_++;
-    sending.retry_at_ms = environment_.clock.now_ms() + kRetryDelayMs;
+    sending.retry_at_ms = dependencies_.clock.now_ms() + kRetryDelayMs;
   }
   // Removes a snapshot that can't be read. A new one can be built from the database.
   void remove_damaged_snapshot(GroupId group, Index index) {
     logger_.warn("removed a snapshot that can't be read", {{"group", group}, {"index", index}});
-    if (is_pinned(group, index)) pinned_snapshots_.erase(group);
-    environment_.store.remove_snapshot(group, index);
+    if (is_snapshot_pinned(group, index)) pinned_snapshots_.erase(group);
+    dependencies_.store.remove_snapshot(group, index);
   }
   // Returns whether an administrator has requested the snapshot at `index`, so that it must be
   // kept.
-  [[nodiscard]] bool is_pinned(GroupId group, Index index) const {
+  [[nodiscard]] bool is_snapshot_pinned(GroupId group, Index index) const {
     const auto kept = pinned_snapshots_.find(group);
     return kept != pinned_snapshots_.end() && kept->second == index;
   }
@@ -314,9 +316,9 @@ class SnapshotExchange final : public SnapshotSender {
     if (!used && !groups_building_snapshot_.contains(group)) remove_newest_snapshot(group);
   }
   void remove_newest_snapshot(GroupId group) {
-    const auto newest = environment_.store.newest_snapshot(group);
-    if (!newest || is_pinned(group, newest->snapshot.last_included_index)) return;
-    environment_.store.remove_snapshot(group, newest->snapshot.last_included_index);
+    const auto newest = dependencies_.store.newest_snapshot(group);
+    if (!newest || is_snapshot_pinned(group, newest->snapshot.last_included_index)) return;
+    dependencies_.store.remove_snapshot(group, newest->snapshot.last_included_index);
   }
   void remove_idle_snapshots();
 
@@ -324,8 +326,8 @@ class SnapshotExchange final : public SnapshotSender {
   // replicas on only some members, the snapshot must include the last membership change (see "Empty
   // replicas" in raft.hpp). Returns nullopt if the peer must wait until that change is applied.
   [[nodiscard]] std::optional<Index> min_snapshot_index_for(GroupAndPeer route) const {
-    const raft::Raft& raft = find(route.first)->raft();
-    if (!find(route.first)->is_placed()) return Index{};
+    const raft::Raft& raft = find_replica(route.first)->raft();
+    if (!find_replica(route.first)->is_placed()) return Index{};
     if (raft.last_applied() >= raft.configuration_index()) return raft.configuration_index();
     return raft.configuration().is_voter(route.second) ? std::optional(Index{}) : std::nullopt;
   }
@@ -333,9 +335,10 @@ class SnapshotExchange final : public SnapshotSender {
   void install_empty_snapshot(GroupId group, const raft::Snapshot& position);
 
   // Returns why this node must refuse the offered snapshot, or nullopt if the offer is valid.
-  [[nodiscard]] std::optional<std::string> why_refused(const SnapshotOffer& offer) const;
+  [[nodiscard]] std::optional<std::string> why_offer_is_refused(const SnapshotOffer& offer) const;
   // Starts to receive the offered snapshot, discarding the group's earlier incoming snapshot.
-  void receive(const SnapshotOffer& offer, std::function<void(SnapshotAnswer)> answer);
+  void start_receiving_snapshot(const SnapshotOffer& offer,
+                                std::function<void(SnapshotOfferDecision)> answer);
   // Discards the group's incoming snapshot. The store destroys its writer on another thread,
   // because deleting the files may take time.
   void drop_incoming_snapshot(GroupId group) {
@@ -344,9 +347,9 @@ class SnapshotExchange final : public SnapshotSender {
     std::shared_ptr<SnapshotWriter> writer = std::move(incoming->second.writer);
     incoming_transfers_.erase(incoming);
     if (!writer) return;
-    environment_.store.discard_snapshot(std::move(writer));
+    dependencies_.store.discard_snapshot(std::move(writer));
   }
-  [[nodiscard]] static SnapshotReply refusal(std::string reason) {
+  [[nodiscard]] static SnapshotReply refusal_reply(std::string reason) {
     return {SnapshotReply::Status::kRefused, std::move(reason)};
   }
   [[nodiscard]] static SnapshotReply installed_reply(const raft::Raft& raft) {
@@ -354,7 +357,7 @@ class SnapshotExchange final : public SnapshotSender {
   }
 
   Options options_;
-  Environment environment_;
+  Dependencies dependencies_;
   Logger logger_;
   std::map<GroupId, Replica*> replicas_;
   std::map<GroupId, Index> compaction_targets_;  // last index requested for compaction
@@ -363,9 +366,11 @@ class SnapshotExchange final : public SnapshotSender {
   std::uint64_t next_attempt_id_ = 1;
   std::map<GroupAndPeer, OutgoingTransfer> outgoing_transfers_;
   // The peers that were sent a snapshot, and for which the later log entries are kept.
-  std::map<GroupAndPeer, LogHold> log_holds_;
-  std::map<GroupAndPeer, std::uint64_t> failure_counts_;  // failed transfers since the last success
-  std::map<GroupId, std::set<NodeId>> waiting_peers_;  // peers that wait for a snapshot to be built
+  std::map<GroupAndPeer, LogRetention> log_retentions_;
+  std::map<GroupAndPeer, std::uint64_t>
+      transfer_failure_counts_;  // failed transfers since the last success
+  std::map<GroupId, std::set<NodeId>>
+      peers_awaiting_snapshot_;  // peers that wait for a snapshot to be built
   std::multiset<GroupId> groups_building_snapshot_;
   std::map<GroupId, Index> pinned_snapshots_;  // snapshots that an administrator requested
   std::map<GroupId, std::uint64_t> snapshot_used_at_ms_;  // when the newest snapshot was last used
@@ -386,13 +391,13 @@ class SnapshotExchange final : public SnapshotSender {
 // =================================================================================================
 
 inline void SnapshotExchange::tick() {
-  release_log_holds();
+  expire_log_retentions();
   const std::uint64_t share_bytes = compaction_threshold_bytes();
   for (const auto& [group, replica] : replicas_) compact_log_if_due(group, *replica, share_bytes);
   stop_unneeded_transfers();
   retry_due_transfers();
   for (auto& [group, dropping] : replica_drops_) {
-    if (!dropping.retry_at_ms || *dropping.retry_at_ms > environment_.clock.now_ms()) continue;
+    if (!dropping.retry_at_ms || *dropping.retry_at_ms > dependencies_.clock.now_ms()) continue;
     dropping.retry_at_ms.reset();
     install_empty_snapshot(group, dropping.position);
   }
@@ -413,32 +418,32 @@ inline bool SnapshotExchange::is_log_compaction_due() const {
 inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica,
                                                  std::uint64_t share_bytes) {
   if (replica.raft().is_installing()) return;
-  const LogStats log = environment_.store.log_stats(group);
+  const LogStats log = dependencies_.store.log_stats(group);
   const Index cut = std::max(compaction_targets_[group], log.first_index - 1);
   Index to = replica.raft().compactable_index();
   if (is_log_filling_quickly(group, log, to))
     share_bytes = std::min(share_bytes, early_compaction_bytes());
   const std::uint64_t max_bytes = max_log_size_bytes(group);
   const bool too_long = log.size_bytes > max_bytes;
-  if (too_long) to = std::max(to, environment_.store.cut_point(group, max_bytes));
+  if (too_long) to = std::max(to, dependencies_.store.cut_point(group, max_bytes));
   const bool has_many_entries =
       to > cut && to - cut > kMaxUnflushedIntervals * options_.snapshot_interval_entries;
   if (to > log.durable_applied_index && (has_many_entries || log.size_bytes > share_bytes)) {
-    environment_.store.write_soon(group);
+    dependencies_.store.write_soon(group);
   }
   to = std::min(to, log.durable_applied_index);
   if (to <= cut) return;
   // Compact only if that removes snapshot_interval_entries, or if the log exceeds `share_bytes` and
   // at least a tenth of that size is freed.
   if (to - cut < options_.snapshot_interval_entries) {
-    const SnapshotStore& store = environment_.store;
+    const SnapshotStore& store = dependencies_.store;
     if (log.size_bytes <= share_bytes) return;
     if (store.log_size_until(group, to) - store.log_size_until(group, cut) < share_bytes / 10)
       return;
   }
   compaction_targets_[group] = to;
-  last_compaction_at_ms_[group] = environment_.clock.now_ms();
-  environment_.store.cut_log(group, to);
+  last_compaction_at_ms_[group] = dependencies_.clock.now_ms();
+  dependencies_.store.cut_log(group, to);
 }
 
 // ---- Sending ------------------------------------------------------------------------------------
@@ -447,34 +452,34 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
 // snapshot's last entry, after which replication continues. No snapshot is built for an unreachable
 // member, because it would take disk space until the member returns.
 inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
-  if (environment_.peers == nullptr) return;
+  if (dependencies_.peers == nullptr) return;
   const GroupAndPeer route{group, peer};
   if (const auto sending = outgoing_transfers_.find(route); sending != outgoing_transfers_.end()) {
     if (!sending->second.retry_at_ms) {
       // Remind Raft of the running transfer, which Raft may have forgotten.
-      find(group)->on_sending_snapshot(peer, sending->second.index);
+      find_replica(group)->on_sending_snapshot(peer, sending->second.index);
     }
     return;
   }
-  const auto status = status_of(route);
+  const auto status = peer_status(route);
   if (!status || !status->reachable) return schedule_retry(route);
-  const auto newest = environment_.store.newest_snapshot(group);
-  const Index first = environment_.store.log_stats(group).first_index;
+  const auto newest = dependencies_.store.newest_snapshot(group);
+  const Index first = dependencies_.store.log_stats(group).first_index;
   const Index min_index =
       std::max({first, compaction_targets_[group], min_snapshot_index_for(route).value_or(first)});
   if (newest && newest->snapshot.last_included_index >= min_index) {
     return begin_transfer(group, peer, *newest);
   }
-  waiting_peers_[group].insert(peer);
-  if (!groups_building_snapshot_.contains(group)) start_build(group, nullptr);
+  peers_awaiting_snapshot_[group].insert(peer);
+  if (!groups_building_snapshot_.contains(group)) start_snapshot_build(group, nullptr);
 }
 
 inline void SnapshotExchange::on_snapshot_built(GroupId group,
                                                 const Result<SnapshotMetadata>& snapshot) {
   groups_building_snapshot_.erase(groups_building_snapshot_.find(group));
-  const std::set<NodeId> peers = std::exchange(waiting_peers_[group], {});
+  const std::set<NodeId> peers = std::exchange(peers_awaiting_snapshot_[group], {});
   if (snapshot) {
-    snapshot_used_at_ms_[group] = environment_.clock.now_ms();
+    snapshot_used_at_ms_[group] = dependencies_.clock.now_ms();
     logger_.info("took a snapshot", {{"group", group},
                                      {"index", snapshot->snapshot.last_included_index},
                                      {"rows", snapshot->row_count},
@@ -499,13 +504,13 @@ inline void SnapshotExchange::begin_transfer(GroupId group, NodeId peer,
   sending = {};
   sending.attempt = next_attempt_id_++;
   sending.index = snapshot.snapshot.last_included_index;
-  log_holds_[route] = {snapshot.size_bytes, environment_.clock.now_ms()};
-  find(group)->on_sending_snapshot(peer, sending.index);
-  environment_.store.open_snapshot(
+  log_retentions_[route] = {snapshot.size_bytes, dependencies_.clock.now_ms()};
+  find_replica(group)->on_sending_snapshot(peer, sending.index);
+  dependencies_.store.open_snapshot(
       group, sending.index,
       [this, route, attempt = sending.attempt,
        snapshot](Result<std::shared_ptr<SnapshotReader>> reader) {
-        environment_.post([this, route, attempt, snapshot, reader = std::move(reader)] {
+        dependencies_.post([this, route, attempt, snapshot, reader = std::move(reader)] {
           on_snapshot_opened(route, attempt, snapshot, reader);
         });
       });
@@ -520,30 +525,30 @@ inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer route, std::uint64
   // Give up if this node has lost leadership, because the offer would carry another leader's term.
   // Forget the transfer now, so that a new one can start if this node leads again before the next
   // tick.
-  if (!find(group)->raft().is_leader()) return (void)outgoing_transfers_.erase(found);
+  if (!find_replica(group)->raft().is_leader()) return (void)outgoing_transfers_.erase(found);
   if (!reader) {
     remove_damaged_snapshot(group, found->second.index);
     return warn_and_retry_later(route, reader.error().text);
   }
-  const std::string addr = environment_.dial_addr(peer);
+  const std::string addr = dependencies_.dial_addr(peer);
   if (addr.empty()) return warn_and_retry_later(route, "it has no address");
-  const raft::Raft& raft = find(group)->raft();
+  const raft::Raft& raft = find_replica(group)->raft();
   SnapshotOffer offer;
   offer.message = {group, raft::Message{raft.id(), peer, raft.current_term(),
                                         raft::InstallSnapshot{snapshot.snapshot}}};
-  offer.cluster_id = environment_.membership.cluster_id();
+  offer.cluster_id = dependencies_.membership.cluster_id();
   offer.metadata = snapshot;
   SnapshotTransferOptions options;
   options.max_bytes_per_second = options_.max_bytes_per_second;
   logger_.info("sending a snapshot",
                {{"group", group}, {"peer", peer}, {"index", found->second.index}});
   found->second.transfer =
-      environment_.peers->send_snapshot(addr, offer, std::move(*reader), options,
-                                        [this, route, attempt](const Result<Index>& outcome) {
-                                          environment_.post([this, route, attempt, outcome] {
-                                            on_transfer_ended(route, attempt, outcome);
-                                          });
-                                        });
+      dependencies_.peers->send_snapshot(addr, offer, std::move(*reader), options,
+                                         [this, route, attempt](const Result<Index>& outcome) {
+                                           dependencies_.post([this, route, attempt, outcome] {
+                                             on_transfer_ended(route, attempt, outcome);
+                                           });
+                                         });
 }
 
 inline void SnapshotExchange::on_transfer_ended(GroupAndPeer route, std::uint64_t attempt,
@@ -558,24 +563,24 @@ inline void SnapshotExchange::on_transfer_ended(GroupAndPeer route, std::uint64_
     warn_and_retry_later(route, outcome.error().text);
     // Repeated failures suggest a lasting cause, such as a full disk. So wait longer before the
     // next attempt, and remove the snapshot to free its disk space.
-    if (++failure_counts_[route] % kRetriesBeforeBackoff != 0) return;
-    found->second.retry_at_ms = environment_.clock.now_ms() + kIdleSnapshotTimeoutMs;
+    if (++transfer_failure_counts_[route] % kRetriesBeforeBackoff != 0) return;
+    found->second.retry_at_ms = dependencies_.clock.now_ms() + kIdleSnapshotTimeoutMs;
     return remove_newest_snapshot(group);
   }
-  failure_counts_.erase(route);
+  transfer_failure_counts_.erase(route);
   logger_.info(
       "a peer has installed a snapshot",
       {{"group", group}, {"peer", peer}, {"index", *outcome}, {"sent_bytes", progress.sent_bytes}});
   outgoing_transfers_.erase(found);
-  find(group)->on_snapshot_ended(peer, *outcome);
+  find_replica(group)->on_snapshot_ended(peer, *outcome);
   remove_snapshot_if_unused(group);
 }
 
 // Removes snapshots that were not used for kIdleSnapshotTimeoutMs, including those from before a
 // restart.
 inline void SnapshotExchange::remove_idle_snapshots() {
-  if (environment_.store.disk_nearly_low()) release_unused_snapshots();
-  const std::uint64_t now_ms = environment_.clock.now_ms();
+  if (dependencies_.store.disk_nearly_low()) release_unused_snapshots();
+  const std::uint64_t now_ms = dependencies_.clock.now_ms();
   for (const auto& [group, replica] : replicas_) {
     const bool used = groups_building_snapshot_.contains(group) ||
                       std::any_of(outgoing_transfers_.begin(), outgoing_transfers_.end(),
@@ -606,8 +611,8 @@ inline void SnapshotExchange::snapshot_all_groups(const std::function<void(CallR
     return done({CallStatus::kRefused, "this node has not applied any entry yet"});
   const auto totals = std::make_shared<Totals>(Totals{nonempty_replicas.size()});
   for (const auto& [group, replica] : nonempty_replicas) {
-    start_build(group, [this, totals, done,
-                        group = group](const Result<SnapshotMetadata>& snapshot) {
+    start_snapshot_build(group, [this, totals, done,
+                                 group = group](const Result<SnapshotMetadata>& snapshot) {
       if (snapshot) {
         pinned_snapshots_[group] = snapshot->snapshot.last_included_index;
         totals->rows += snapshot->row_count;
@@ -626,14 +631,15 @@ inline void SnapshotExchange::snapshot_all_groups(const std::function<void(CallR
 
 // ---- Receiving ----------------------------------------------------------------------------------
 
-inline std::optional<std::string> SnapshotExchange::why_refused(const SnapshotOffer& offer) const {
+inline std::optional<std::string> SnapshotExchange::why_offer_is_refused(
+    const SnapshotOffer& offer) const {
   const raft::Message& message = offer.message.message;
-  const std::string ours = environment_.membership.cluster_id();
+  const std::string ours = dependencies_.membership.cluster_id();
   if (!ours.empty() && offer.cluster_id != ours) return "it belongs to another cluster";
-  if (!environment_.membership.members().contains(message.from)) {
+  if (!dependencies_.membership.member_addrs().contains(message.from)) {
     return "node " + std::to_string(message.from.value) + " is not a member";
   }
-  const Replica* replica = find(offer.message.group);
+  const Replica* replica = find_replica(offer.message.group);
   if (replica == nullptr || offer.metadata.group != offer.message.group) {
     return "there is no such group";
   }
@@ -647,26 +653,26 @@ inline std::optional<std::string> SnapshotExchange::why_refused(const SnapshotOf
   return std::nullopt;
 }
 
-inline void SnapshotExchange::offered(const SnapshotOffer& offer,
-                                      std::function<void(SnapshotAnswer)> answer) {
-  if (const auto why = why_refused(offer)) return answer({refusal(*why), {}});
+inline void SnapshotExchange::on_snapshot_offered(
+    const SnapshotOffer& offer, std::function<void(SnapshotOfferDecision)> answer) {
+  if (const auto why = why_offer_is_refused(offer)) return answer({refusal_reply(*why), {}});
   const GroupId group = offer.message.group;
-  Replica& replica = *find(group);
+  Replica& replica = *find_replica(group);
   replica.receive(offer.message.message);
-  if (replica.raft().is_leader()) return answer({refusal("this node is the leader"), {}});
+  if (replica.raft().is_leader()) return answer({refusal_reply("this node is the leader"), {}});
   if (!replica.raft().needs(offer.metadata.snapshot))
     return answer({installed_reply(replica.raft()), {}});
   const auto known = incoming_transfers_.find(group);
   if (known == incoming_transfers_.end() || known->second.metadata != offer.metadata) {
-    return receive(offer, std::move(answer));
+    return start_receiving_snapshot(offer, std::move(answer));
   }
-  if (!known->second.writer) return answer({refusal("the transfer has already begun"), {}});
+  if (!known->second.writer) return answer({refusal_reply("the transfer has already begun"), {}});
   known->second.idle_since_ms = 0;
   answer({{SnapshotReply::Status::kContinue}, known->second.writer});
 }
 
-inline void SnapshotExchange::receive(const SnapshotOffer& offer,
-                                      std::function<void(SnapshotAnswer)> answer) {
+inline void SnapshotExchange::start_receiving_snapshot(
+    const SnapshotOffer& offer, std::function<void(SnapshotOfferDecision)> answer) {
   const GroupId group = offer.message.group;
   drop_incoming_snapshot(group);
   incoming_transfers_[group].metadata = offer.metadata;
@@ -679,38 +685,39 @@ inline void SnapshotExchange::receive(const SnapshotOffer& offer,
     const auto incoming = incoming_transfers_.find(group);
     const bool wanted =
         incoming != incoming_transfers_.end() && incoming->second.metadata == metadata;
-    if (!wanted) return answer({refusal("it was replaced by another snapshot"), {}});
+    if (!wanted) return answer({refusal_reply("it was replaced by another snapshot"), {}});
     if (!writer) {
       incoming_transfers_.erase(incoming);
-      return answer({refusal(writer.error().text), {}});
+      return answer({refusal_reply(writer.error().text), {}});
     }
     incoming->second.writer = *writer;
     answer({{SnapshotReply::Status::kContinue}, *writer});
   };
-  environment_.store.receive_snapshot(
+  dependencies_.store.receive_snapshot(
       offer.metadata, [this, ready](Result<std::shared_ptr<SnapshotWriter>> writer) {
-        environment_.post([ready, writer = std::move(writer)] { ready(writer); });
+        dependencies_.post([ready, writer = std::move(writer)] { ready(writer); });
       });
 }
 
-inline void SnapshotExchange::received(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
-                                       std::function<void(SnapshotReply)> done) {
+inline void SnapshotExchange::on_snapshot_received(GroupId group,
+                                                   const std::shared_ptr<SnapshotWriter>& writer,
+                                                   std::function<void(SnapshotReply)> done) {
   const auto incoming = incoming_transfers_.find(group);
   if (incoming == incoming_transfers_.end() || incoming->second.writer != writer) {
-    return done(refusal("it was replaced by another snapshot"));
+    return done(refusal_reply("it was replaced by another snapshot"));
   }
-  Replica& replica = *find(group);
-  if (!replica.begin_install(incoming->second.metadata.snapshot)) {
+  Replica& replica = *find_replica(group);
+  if (!replica.begin_snapshot_install(incoming->second.metadata.snapshot)) {
     done(installed_reply(replica.raft()));
     return drop_incoming_snapshot(group);
   }
   incoming->second.done = std::move(done);
-  environment_.store.install_snapshot(group, writer);
+  dependencies_.store.install_snapshot(group, writer);
 }
 
 inline void SnapshotExchange::on_snapshot_installed(GroupId group) {
-  Replica& replica = *find(group);
-  replica.on_installed();
+  Replica& replica = *find_replica(group);
+  replica.on_snapshot_installed();
   compaction_targets_.erase(group);
   if (replica_drops_.erase(group) != 0) {
     logger_.info("deleted its replica, which other nodes have now", {{"group", group}});
@@ -730,7 +737,7 @@ inline void SnapshotExchange::on_connection_lost(GroupId group,
   const auto incoming = incoming_transfers_.find(group);
   if (incoming == incoming_transfers_.end() || incoming->second.writer != writer) return;
   logger_.info("the connection for a snapshot broke", {{"group", group}, {"reason", reason}});
-  incoming->second.idle_since_ms = environment_.clock.now_ms();
+  incoming->second.idle_since_ms = dependencies_.clock.now_ms();
 }
 
 inline void SnapshotExchange::on_receive_failed(GroupId group,
@@ -750,16 +757,16 @@ inline void SnapshotExchange::drop_replica(GroupId group) {
   // shard.
   const auto incoming = incoming_transfers_.find(group);
   if (incoming != incoming_transfers_.end() && incoming->second.is_idle() &&
-      !find(group)->raft().is_empty()) {
+      !find_replica(group)->raft().is_empty()) {
     drop_incoming_snapshot(group);
   }
   if (incoming_transfers_.contains(group) || groups_building_snapshot_.contains(group)) return;
   // Pause between deletions of replicas. Each deletion briefly stops the writes of all groups, so
   // many in a row would look like a stalled disk.
   if (!replica_drops_.empty())
-    next_drop_allowed_at_ms_ = environment_.clock.now_ms() + kPauseBetweenDropsMs;
-  if (environment_.clock.now_ms() < next_drop_allowed_at_ms_) return;
-  const std::optional<raft::Snapshot> position = find(group)->begin_drop();
+    next_drop_allowed_at_ms_ = dependencies_.clock.now_ms() + kReplicaDropIntervalMs;
+  if (dependencies_.clock.now_ms() < next_drop_allowed_at_ms_) return;
+  const std::optional<raft::Snapshot> position = find_replica(group)->begin_replica_deletion();
   if (!position) return;
   pinned_snapshots_.erase(group);
   remove_newest_snapshot(group);
@@ -775,20 +782,20 @@ inline void SnapshotExchange::install_empty_snapshot(GroupId group,
                            .configuration = position.configuration,
                            .is_dropped = true};
   std::string row;
-  append_row(kDataStateKey, codec::encode(state), row);
+  append_row(kMachineStateRowKey, codec::encode(state), row);
   const auto install = [this, group](const Result<std::shared_ptr<SnapshotWriter>>& writer) {
-    if (writer) return environment_.store.install_snapshot(group, *writer);
+    if (writer) return dependencies_.store.install_snapshot(group, *writer);
     logger_.warn("could not delete a replica, trying again",
                  {{"group", group}, {"reason", writer.error().text}});
-    replica_drops_.at(group).retry_at_ms = environment_.clock.now_ms() + kRetryDelayMs;
+    replica_drops_.at(group).retry_at_ms = dependencies_.clock.now_ms() + kRetryDelayMs;
   };
-  environment_.store.receive_snapshot(
+  dependencies_.store.receive_snapshot(
       {group, position, {}, 0, row.size(), 1, fnv1a(row, kFnv1aOffsetBasis)},
       [this, row, install](Result<std::shared_ptr<SnapshotWriter>> writer) {
         Result<void> written = writer ? (*writer)->write(row) : writer.error();
         if (written) written = (*writer)->finish();
         if (!written) writer = written.error();
-        environment_.post([install, writer = std::move(writer)] { install(writer); });
+        dependencies_.post([install, writer = std::move(writer)] { install(writer); });
       });
 }
 

@@ -80,7 +80,7 @@ class SnapshotStore {
 // The receiver's answer to a snapshot offer. If the receiver accepts (kContinue), the sender
 // resumes after writer->last_key(). If the receiver already has the data (kInstalled), `reply` has
 // its log index. If the receiver refuses (kRefused), `reply` has the reason.
-struct SnapshotAnswer {
+struct SnapshotOfferDecision {
   SnapshotReply reply;
   std::shared_ptr<SnapshotWriter> writer = {};
 };

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/state_machine.hpp - the interface through which the storage applies log entries.
 //
-//   Storage ──> StateMachine <── KeyValueMachine, SystemMachine (kv/), SqlMachine (node/)
+//   Storage ──> StateMachine <── KeyValueStateMachine, SystemStateMachine (kv/), SqlStateMachine (node/)
 //
 // Threads: one thread at a time applies entries.
 #ifndef SESHAT_CLUSTER_STATE_MACHINE_HPP
@@ -46,13 +46,13 @@ class StateMachine {
     return apply(batch, entries, {});
   }
   // Loads and returns the MachineState stored in `map`, or a zeroed state if `map` is empty. Call
-  // committed() once readers use this map.
+  // on_batch_visible() once readers use this map.
   [[nodiscard]] virtual Result<MachineState> restore(const OrderedMap& map) = 0;
   // Notifies the state machine that readers can now see what was applied.
-  virtual void committed() {}
+  virtual void on_batch_visible() {}
   // Returns the keys of the rows that applying `entries` will probably read, for prefetching. It
   // may be called while apply() is reading a row.
-  [[nodiscard]] virtual std::vector<std::string> rows_to_read(
+  [[nodiscard]] virtual std::vector<std::string> rows_to_prefetch(
       const std::vector<raft::Entry>& /*entries*/) const {
     return {};
   }
@@ -67,11 +67,11 @@ inline constexpr std::string_view kShardMapKey = "shardmap";
 namespace detail {
 
 // Builds the error for a stored record that can't be read.
-inline Error unreadable(std::string_view key, const std::string& why) {
+inline Error unreadable_record_error(std::string_view key, const std::string& why) {
   return Error{"record '" + std::string(key) + "' can't be read: " + why};
 }
 
-inline Result<MachineState> read_state(const OrderedMap& map, std::string_view key) {
+inline Result<MachineState> read_machine_state(const OrderedMap& map, std::string_view key) {
   std::string bytes;
   switch (map.get(key, bytes)) {
     case Lookup::kFound:
@@ -79,7 +79,7 @@ inline Result<MachineState> read_state(const OrderedMap& map, std::string_view k
     case Lookup::kAbsent:
       return MachineState{};
     default:
-      return unreadable("applied state", "the disk failed");
+      return unreadable_record_error("applied state", "the disk failed");
   }
 }
 
@@ -89,9 +89,9 @@ Result<std::optional<Record>> read_record(const OrderedMap& map, std::string_vie
   std::string bytes;
   const Lookup lookup = map.get(key, bytes);
   if (lookup == Lookup::kAbsent) return std::optional<Record>{};
-  if (lookup != Lookup::kFound) return unreadable(key, "the disk failed");
+  if (lookup != Lookup::kFound) return unreadable_record_error(key, "the disk failed");
   Result<Record> record = decode(bytes);
-  if (!record) return unreadable(key, record.error().text);
+  if (!record) return unreadable_record_error(key, record.error().text);
   return std::optional<Record>{std::move(*record)};
 }
 

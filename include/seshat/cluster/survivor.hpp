@@ -21,7 +21,7 @@
 namespace seshat {
 
 // The data on the disk of a node that has survived the loss of its cluster's majority.
-struct Survivor {
+struct SurvivingNode {
   // The data and log of one Raft group on the surviving node.
   struct Group {
     const OrderedMap* rows = nullptr;
@@ -46,7 +46,7 @@ struct Survivor {
 // recent writes of each group.
 struct RecoveryLosses {
   // How much of the SQL database is lost.
-  enum class Sql : std::uint8_t {
+  enum class SqlLoss : std::uint8_t {
     kNothing,
     kLaterCommits,  // the node's SQL database can't replay its log, so later commits are lost
     kAll,           // the node has no copy of the SQL database
@@ -64,13 +64,13 @@ struct RecoveryLosses {
   // move.
   KeySet outdated_keys;
   // The multi-shard commands that survived only in part.
-  std::vector<TornCommand> torn;
+  std::vector<TornCommand> torn_commands;
   // What the recovery loses of the SQL database.
-  Sql sql = Sql::kNothing;
+  SqlLoss sql = SqlLoss::kNothing;
 
   // Returns whether the loss may include old data, in addition to the most recent writes.
   [[nodiscard]] bool includes_old_data() const {
-    return !keys.empty() || !outdated_keys.empty() || sql != Sql::kNothing;
+    return !keys.empty() || !outdated_keys.empty() || sql != SqlLoss::kNothing;
   }
 };
 
@@ -78,14 +78,14 @@ struct RecoveryLosses {
 struct RecoveryPlan {
   // The state of a Raft group after the recovery. The group starts from this state as it would from
   // a snapshot, and this node is its only voter.
-  struct Restart {
+  struct RecoveredGroup {
     MachineState state;
     std::map<std::string, std::optional<std::string>, std::less<>> rows;  // nullopt: erase the row
   };
 
   NodeIdentity identity;
   // The groups that restart as if from a snapshot, each with its new state.
-  std::map<GroupId, Restart> restarts;
+  std::map<GroupId, RecoveredGroup> recovered_groups;
   // For each group that is not in `restarts`, a log entry to append. This entry commits all earlier
   // entries of the group.
   std::map<GroupId, raft::Entry> entries_to_append;
@@ -96,8 +96,8 @@ struct RecoveryPlan {
 };
 
 // Returns the newest shard map in the rows or in the log of the system group.
-[[nodiscard]] inline Result<ShardMap> newest_shard_map(const Survivor& survivor) {
-  const Survivor::Group& system = survivor.groups.at(kSystemGroup);
+[[nodiscard]] inline Result<ShardMap> newest_shard_map(const SurvivingNode& survivor) {
+  const SurvivingNode::Group& system = survivor.groups.at(kSystemGroup);
   Result<std::optional<ShardMap>> map = read_shard_map(*system.rows);
   if (!map) return map.error();
   for (const raft::Entry& entry : system.log.entries) {
@@ -106,14 +106,14 @@ struct RecoveryPlan {
     if (!operation || operation->type != OperationType::kSetShardMap) continue;
     if (const auto newer = codec::decode_shard_map(operation->arguments.at(0))) *map = *newer;
   }
-  return with_missing_groups(map->value_or(founding_map(survivor.identity.shards)));
+  return upgrade_legacy_shard_map(map->value_or(initial_shard_map(survivor.identity.shards)));
 }
 
 // Plans how to form a new cluster from the surviving node's data, without changing that data.
 // `cluster_id` is 32 random hex digits, and `now_ms` is Unix time. Returns an error if some rows or
 // log entries can't be read.
 template <class = void>
-[[nodiscard]] Result<RecoveryPlan> plan_recovery(const Survivor& survivor,
+[[nodiscard]] Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor,
                                                  const std::string& cluster_id,
                                                  std::uint64_t now_ms);
 

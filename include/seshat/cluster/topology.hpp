@@ -33,7 +33,7 @@ struct ClusterNode {
 
   // Returns the port to report to a client. As in Redis, a TLS client gets the TLS port if the node
   // has one.
-  [[nodiscard]] std::uint16_t port_for(bool by_tls) const {
+  [[nodiscard]] std::uint16_t client_port(bool by_tls) const {
     return by_tls && tls_port != 0 ? tls_port : port;
   }
 };
@@ -44,7 +44,7 @@ struct ClusterShard {
   // Redis also keeps listing a failed master, because clients that find no node for a slot forget
   // the cluster.
   NodeId leader;
-  bool is_led = false;  // whether the shard has a leader now
+  bool has_leader = false;  // whether the shard has a leader now
   std::vector<NodeId> replicas;
   GroupId id = kFirstDataGroup;
   NodeId preferred_leader = {};  // 0: no node is preferred
@@ -82,11 +82,12 @@ struct Topology {
 
   // Returns the first shard that `node` leads, or null if there is none.
   [[nodiscard]] const ClusterShard* first_shard_led_by(NodeId node) const {
-    const auto found = std::ranges::find_if(
-        shards, [&](const ClusterShard& shard) { return shard.is_led && shard.leader == node; });
+    const auto found = std::ranges::find_if(shards, [&](const ClusterShard& shard) {
+      return shard.has_leader && shard.leader == node;
+    });
     return found == shards.end() ? nullptr : &*found;
   }
-  [[nodiscard]] const ClusterNode* find(NodeId id) const {
+  [[nodiscard]] const ClusterNode* find_node(NodeId id) const {
     const auto found = std::ranges::find(nodes, id, &ClusterNode::id);
     return found == nodes.end() ? nullptr : &*found;
   }
@@ -101,17 +102,17 @@ struct Topology {
 //
 // Many clients give up if a slot has no master that they can reach. So another master stands in for
 // the dead leader of a shard, and refuses or redirects its requests.
-[[nodiscard]] inline Topology for_cluster_clients(Topology topology) {
+[[nodiscard]] inline Topology redis_cluster_view(Topology topology) {
   if (topology.gateway) topology.shards = {*topology.gateway};
   std::erase_if(topology.shards, [](const ClusterShard& shard) { return shard.slots.empty(); });
   for (ClusterShard& shard : topology.shards)
     shard.is_placed = shard.is_placed || topology.shards.size() > 1;
-  const auto led = std::ranges::find_if(topology.shards, &ClusterShard::is_led);
+  const auto led = std::ranges::find_if(topology.shards, &ClusterShard::has_leader);
   const NodeId stand_in = led != topology.shards.end() ? led->leader : topology.self;
   for (ClusterShard& shard : std::exchange(topology.shards, {})) {
-    const ClusterNode* leader = topology.find(shard.leader);
+    const ClusterNode* leader = topology.find_node(shard.leader);
     const bool is_up = leader != nullptr && !leader->host.empty() &&
-                       (shard.is_led || leader->connected || leader->id == topology.self);
+                       (shard.has_leader || leader->connected || leader->id == topology.self);
     if (shard.is_placed && !is_up) shard.leader = stand_in;
     if (shard.is_placed) shard.replicas = {shard.leader};
     const auto same_leader =
@@ -128,7 +129,7 @@ struct Topology {
 // Returns a node's name in the format of Redis Cluster, 40 hex digits: "seshat-node-" in hex,
 // followed by the id.
 [[nodiscard]] inline std::string cluster_node_name(NodeId id) {
-  return "7365736861742d6e6f64652d" + hex_16(id.value);
+  return "7365736861742d6e6f64652d" + to_padded_hex(id.value);
 }
 
 // What this node knows about one member of the cluster.
@@ -171,7 +172,7 @@ class PeerStatuses {
 
   // Sets the peers to dial and their addresses, and keeps what is known about peers that remain.
   // Returns whether anything changed.
-  bool set(std::map<NodeId, std::string> dialed) {
+  bool set_dialed_addrs(std::map<NodeId, std::string> dialed) {
     if (dialed == dialed_addrs_) return false;
     dialed_addrs_ = std::move(dialed);
     std::erase_if(peer_states_,
@@ -180,11 +181,11 @@ class PeerStatuses {
     return true;
   }
   // Returns the addresses of the peers that this node connects to.
-  [[nodiscard]] const std::map<NodeId, std::string>& dialed() const { return dialed_addrs_; }
+  [[nodiscard]] const std::map<NodeId, std::string>& dialed_addrs() const { return dialed_addrs_; }
 
   // Stores a status report from `node`. Ignores the report unless `node` is one of the peers that
   // this node connects to.
-  void heard(NodeId node, NodeStatus status, std::uint64_t now_ms) {
+  void on_peer_status(NodeId node, NodeStatus status, std::uint64_t now_ms) {
     const auto found = peer_states_.find(node);
     if (found != peer_states_.end()) found->second.report = StatusReport{std::move(status), now_ms};
   }
@@ -193,8 +194,8 @@ class PeerStatuses {
   // would flood the log.
   bool record_refusal(NodeId node, const std::string& reason) {
     const auto found = peer_states_.find(node);
-    constexpr std::size_t kMaxNonMembers = 16;
-    if (found == peer_states_.end() && non_member_refusals_.size() >= kMaxNonMembers) {
+    constexpr std::size_t kMaxNonMemberRefusals = 16;
+    if (found == peer_states_.end() && non_member_refusals_.size() >= kMaxNonMemberRefusals) {
       non_member_refusals_.clear();
     }
     std::string& logged_reason =
@@ -203,7 +204,7 @@ class PeerStatuses {
   }
   // Records a successful handshake with `node`, so that the next refused connection is logged
   // again.
-  void accepted(NodeId node) {
+  void on_handshake_accepted(NodeId node) {
     const auto found = peer_states_.find(node);
     if (found != peer_states_.end()) found->second.logged_refusal.clear();
   }

@@ -7,7 +7,7 @@
 //
 //   00 elements...                                                              packed
 //   01 slot database number  next-page free-pages...  root count  [root count]  a tree, or two
-//   02 size bytes...  followed by one of the others                             see head()
+//   02 size bytes...  followed by one of the others                             see metadata()
 //
 // All fields of a header are varints. `free-pages` begins with their number.
 //
@@ -43,7 +43,7 @@
 namespace seshat::collections {
 
 // The order of the elements in a collection's tree.
-enum class Order : std::uint8_t {
+enum class ElementOrder : std::uint8_t {
   kHash,      // by the hash of the element's key; for hashes and sets
   kPosition,  // by position alone; for lists
   kScore,     // by score, then by member; for sorted sets
@@ -52,23 +52,23 @@ enum class Order : std::uint8_t {
 
 // The header of a large collection. It is stored as the value of the collection's Redis key, and
 // locates the collection's pages.
-struct Header {
+struct TreeHeader {
   CollectionId id;
   // The page numbers that are available for new pages.
-  PageNumbers numbers;
+  PageAllocator page_allocator;
   TreeRoot root;
-  TreeRoot members;       // a sorted set's second tree, which maps members to scores
-  std::string head = {};  // metadata of a stream, or the expiry times of a hash's fields
+  TreeRoot member_root;       // a sorted set's second tree, which maps members to scores
+  std::string metadata = {};  // metadata of a stream, or the expiry times of a hash's fields
 
-  friend bool operator==(const Header&, const Header&) = default;
+  friend bool operator==(const TreeHeader&, const TreeHeader&) = default;
 };
 
-// Values for the first byte of a stored collection. kPackedForm is followed by all elements, and
-// kTreeForm by the Header of a tree. kHeadForm is followed by metadata (Header::head), and then by
+// Values for the first byte of a stored collection. kPackedTag is followed by all elements, and
+// kTreeTag by the Header of a tree. kMetadataTag is followed by metadata (Header::metadata), and then by
 // one of the other two forms.
-inline constexpr char kPackedForm = '\x00';
-inline constexpr char kTreeForm = '\x01';
-inline constexpr char kHeadForm = '\x02';
+inline constexpr char kPackedTag = '\x00';
+inline constexpr char kTreeTag = '\x01';
+inline constexpr char kMetadataTag = '\x02';
 inline constexpr std::size_t kScoreBytes = 8;
 inline constexpr std::size_t kHashBytes = 6;
 // The work that is charged to a request's budget for one search in a packed (single-row)
@@ -77,14 +77,14 @@ inline constexpr std::uint64_t kSearchCostBytes = 64;
 
 // Decodes the header of a collection. Returns nullopt if `data` is damaged, or if the collection is
 // packed into one row and so has no header.
-[[nodiscard]] std::optional<Header> read_header(std::string_view data);
-// Encodes `header` in the format that read_header() reads.
-[[nodiscard]] std::string write_header(const Header& header, Order order);
+[[nodiscard]] std::optional<TreeHeader> decode_tree_header(std::string_view data);
+// Encodes `header` in the format that decode_tree_header() reads.
+[[nodiscard]] std::string encode_tree_header(const TreeHeader& header, ElementOrder order);
 // Returns the stored collection `data` with the database number in its header replaced by `number`.
 // A packed collection has no header and is returned unchanged. `data` must not begin with metadata
-// (Collection::head()).
+// (Collection::metadata()).
 [[nodiscard]] inline std::string with_database_number(std::string_view data, std::uint32_t number) {
-  const std::optional<Header> header = read_header(data);
+  const std::optional<TreeHeader> header = decode_tree_header(data);
   if (!header) return std::string(data);
   std::string moved(data.substr(0, 1 + varint_bytes(header->id.slot)));
   data.remove_prefix(moved.size() + varint_bytes(header->id.database));
@@ -104,24 +104,24 @@ inline constexpr std::uint64_t kSearchCostBytes = 64;
 // The elements of a hash, list, set, sorted set or stream, stored in one row or as a B+ tree.
 class Collection {
  public:
-  using NewId = std::function<CollectionId()>;
+  using IdAllocator = std::function<CollectionId()>;
 
   // Opens a collection for reading. `data` is what encoded() returned, or empty for a new
   // collection. The map must outlive this object.
-  Collection(const OrderedMap& map, std::string_view data, Order order)
+  Collection(const OrderedMap& map, std::string_view data, ElementOrder order)
       : Collection(map, nullptr, data, order, {}) {}
   // Opens a collection for writing. `new_id` is called to allocate an id if the collection outgrows
   // one row and becomes a tree. The batch must outlive this object.
-  Collection(Batch& batch, std::string_view data, Order order, NewId new_id)
+  Collection(Batch& batch, std::string_view data, ElementOrder order, IdAllocator new_id)
       : Collection(batch, &batch, data, order, std::move(new_id)) {}
   Collection(const Collection&) = delete;
   Collection& operator=(const Collection&) = delete;
 
-  [[nodiscard]] bool failed() const { return problem() != Lookup::kFound; }
+  [[nodiscard]] bool failed() const { return read_status() != Lookup::kFound; }
   // Returns why an access to the collection has failed, or kFound if none has.
-  [[nodiscard]] Lookup problem() const {
+  [[nodiscard]] Lookup read_status() const {
     if (is_over_budget_) return Lookup::kNotInMemory;
-    return is_damaged_ ? Lookup::kFailed : rows_ ? rows_->problem() : Lookup::kFound;
+    return is_damaged_ ? Lookup::kFailed : rows_ ? rows_->read_status() : Lookup::kFound;
   }
 
   // Charges `bytes` of work to the request's budget. If the budget is exceeded, marks the
@@ -130,8 +130,8 @@ class Collection {
     is_over_budget_ = is_over_budget_ || !map_.count_work(bytes);
     return !is_over_budget_;
   }
-  [[nodiscard]] std::uint64_t read_bytes() const { return rows_ ? rows_->read_bytes() : 0; }
-  [[nodiscard]] std::uint64_t written_bytes() const { return rows_ ? rows_->written_bytes() : 0; }
+  [[nodiscard]] std::uint64_t bytes_read() const { return rows_ ? rows_->bytes_read() : 0; }
+  [[nodiscard]] std::uint64_t bytes_written() const { return rows_ ? rows_->bytes_written() : 0; }
 
   // Returns whether the collection is stored in a single row, instead of as a tree of pages.
   [[nodiscard]] bool is_packed() const { return !tree_; }
@@ -144,12 +144,12 @@ class Collection {
   [[nodiscard]] std::string encoded();
   // Returns the head: metadata that is stored before the elements or the header. Only streams and
   // hashes with expiring fields have a head.
-  [[nodiscard]] std::string_view head() const { return header_.head; }
-  void set_head(std::string head) { header_.head = std::move(head); }
+  [[nodiscard]] std::string_view metadata() const { return header_.metadata; }
+  void set_metadata(std::string head) { header_.metadata = std::move(head); }
 
   // Looks up an element's key and returns its rank (its position, from 0). For an absent key,
   // returns the rank at which the key would be inserted.
-  [[nodiscard]] Tree::Position find(std::string_view key);
+  [[nodiscard]] Tree::SearchResult find(std::string_view key);
   // Returns the value of the element that find() has found. The next operation on this collection
   // invalidates the returned view.
   [[nodiscard]] std::string_view value() { return tree_ ? tree_->value() : found_value_; }
@@ -178,7 +178,7 @@ class Collection {
   void insert_all_at(std::uint64_t rank, std::span<const std::string_view> values);  // lists only
 
   // Returns a sorted set's tree from members to scores, or null if the set is packed into one row.
-  [[nodiscard]] Tree* members() { return member_tree_ ? &*member_tree_ : nullptr; }
+  [[nodiscard]] Tree* member_tree() { return member_tree_ ? &*member_tree_ : nullptr; }
   // Returns the tree key of `field`: the field's hash, followed by the field itself.
   [[nodiscard]] static std::string hash_prefixed_key(std::string_view field) {
     std::string key;
@@ -189,7 +189,8 @@ class Collection {
   }
 
  private:
-  Collection(const OrderedMap& map, Batch* batch, std::string_view data, Order order, NewId new_id);
+  Collection(const OrderedMap& map, Batch* batch, std::string_view data, ElementOrder order,
+             IdAllocator new_id);
   // Creates tree_ from header_, and also member_tree_ for a sorted set.
   void open_trees();
   // Converts the collection from a single row to a tree of pages, if it exceeds kMaxPackedBytes.
@@ -199,27 +200,27 @@ class Collection {
   // Returns `key` as the tree stores it: prefixed with its hash if the collection is ordered by
   // hash.
   [[nodiscard]] std::string_view tree_key(std::string_view key) {
-    if (order_ != Order::kHash) return key;
+    if (order_ != ElementOrder::kHash) return key;
     key_buffer_ = hash_prefixed_key(key);
     return key_buffer_;
   }
   // Copies `bytes` into memory that this collection owns, and returns a view of the copy.
-  [[nodiscard]] std::string_view store_copy(std::string_view bytes) {
+  [[nodiscard]] std::string_view make_owned_copy(std::string_view bytes) {
     return owned_bytes_.emplace_front(bytes);
   }
 
   const OrderedMap& map_;
   Batch* batch_;
-  const Order order_;
-  const NewId new_id_;
+  const ElementOrder order_;
+  const IdAllocator allocate_id_;
   // A copy of the stored value: either the packed elements or the header of a tree.
-  std::string data_;
+  std::string stored_value_;
   bool is_damaged_ = false;
   bool is_over_budget_ = false;  // whether the request has exceeded its work budget
   // Whether a change may have made the tree small enough to be packed into one row.
   bool may_have_shrunk_ = false;
   // Whether this object created the tree, so that no stored value refers to the tree's pages yet.
-  bool has_made_tree_ = false;
+  bool is_tree_new_ = false;
   // The next four fields are used while the collection is packed into one row.
   Page packed_page_;
   std::size_t packed_bytes_ = 0;
@@ -228,7 +229,7 @@ class Collection {
   std::string_view found_value_;
   // The remaining fields are used while the collection is a tree of pages. header_.head is also
   // used while the collection is packed.
-  Header header_;
+  TreeHeader header_;
   std::optional<PageRows> rows_;
   std::optional<Tree> tree_;
   // Maps members to scores. Only a sorted set that is not packed into one row has this tree.
@@ -242,83 +243,87 @@ class Collection {
 
 namespace collection_detail {
 
-// Removes the metadata (Collection::head()) from the front of a stored collection, `data`, and
+// Removes the metadata (Collection::metadata()) from the front of a stored collection, `data`, and
 // returns the metadata. If the metadata is damaged, `data` becomes empty.
-inline std::string_view take_head(std::string_view& data) {
-  if (data.empty() || data.front() != kHeadForm) return {};
+inline std::string_view take_metadata(std::string_view& data) {
+  if (data.empty() || data.front() != kMetadataTag) return {};
   ByteReader in(data.substr(1));
-  const std::string_view head = in.bytes(in.number());
+  const std::string_view head = in.read_bytes(in.read_varint());
   data =
       in.failed() ? std::string_view() : data.substr(1 + varint_bytes(head.size()) + head.size());
   return head;
 }
 
 // Appends a collection's metadata (`head`) with its tag byte and length, unless it is empty.
-inline void append_head(std::string& out, std::string_view head) {
+inline void append_metadata(std::string& out, std::string_view head) {
   if (head.empty()) return;
-  out += kHeadForm;
+  out += kMetadataTag;
   append_varint(out, head.size());
   out += head;
 }
 
 }  // namespace collection_detail
 
-inline std::optional<Header> read_header(std::string_view data) {
-  const std::string_view head = collection_detail::take_head(data);
-  if (data.empty() || data.front() != kTreeForm) return std::nullopt;
+inline std::optional<TreeHeader> decode_tree_header(std::string_view data) {
+  const std::string_view head = collection_detail::take_metadata(data);
+  if (data.empty() || data.front() != kTreeTag) return std::nullopt;
   ByteReader in(data.substr(1));
-  Header header;
-  header.head = head;
-  header.id.slot = static_cast<std::uint16_t>(in.number());
-  header.id.database = in.number32();
-  header.id.number = in.number();
-  header.numbers.next = in.number();
-  const std::uint64_t free = in.number();
-  if (free > PageNumbers::kMaxFreePages) return std::nullopt;
-  header.numbers.free.reserve(free);
-  for (std::uint64_t i = 0; i < free; ++i) header.numbers.free.push_back(in.number());
-  header.root = {in.number(), in.number()};
-  if (!in.at_end()) header.members = {in.number(), in.number()};
+  TreeHeader header;
+  header.metadata = head;
+  header.id.slot = static_cast<std::uint16_t>(in.read_varint());
+  header.id.database = in.read_varint32();
+  header.id.number = in.read_varint();
+  header.page_allocator.next = in.read_varint();
+  const std::uint64_t free = in.read_varint();
+  if (free > PageAllocator::kMaxFreePages) return std::nullopt;
+  header.page_allocator.free.reserve(free);
+  for (std::uint64_t i = 0; i < free; ++i) header.page_allocator.free.push_back(in.read_varint());
+  header.root = {in.read_varint(), in.read_varint()};
+  if (!in.at_end()) header.member_root = {in.read_varint(), in.read_varint()};
   if (in.failed()) return std::nullopt;
   return header;
 }
 
-inline std::string write_header(const Header& header, Order order) {
+inline std::string encode_tree_header(const TreeHeader& header, ElementOrder order) {
   std::string data;
-  collection_detail::append_head(data, header.head);
-  data += kTreeForm;
+  collection_detail::append_metadata(data, header.metadata);
+  data += kTreeTag;
   append_varint(data, header.id.slot);
   append_varint(data, header.id.database);
   append_varint(data, header.id.number);
-  append_varint(data, header.numbers.next);
-  append_varint(data, header.numbers.free.size());
-  for (const std::uint64_t page : header.numbers.free) append_varint(data, page);
+  append_varint(data, header.page_allocator.next);
+  append_varint(data, header.page_allocator.free.size());
+  for (const std::uint64_t page : header.page_allocator.free) append_varint(data, page);
   append_varint(data, header.root.page);
   append_varint(data, header.root.count);
-  if (order == Order::kScore) {
-    append_varint(data, header.members.page);
-    append_varint(data, header.members.count);
+  if (order == ElementOrder::kScore) {
+    append_varint(data, header.member_root.page);
+    append_varint(data, header.member_root.count);
   }
   return data;
 }
 
 inline std::uint64_t element_count_in(std::string_view data) {
-  if (const auto header = read_header(data)) return header->root.count;
-  (void)collection_detail::take_head(data);
+  if (const auto header = decode_tree_header(data)) return header->root.count;
+  (void)collection_detail::take_metadata(data);
   Page page;
   return decode(data, page) ? page.entries.size() : 0;
 }
 
 inline Collection::Collection(const OrderedMap& map, Batch* batch, std::string_view data,
-                              Order order, NewId new_id)
-    : map_(map), batch_(batch), order_(order), new_id_(std::move(new_id)), data_(data) {
-  if (data_.empty()) data_.assign(1, kPackedForm);
-  if (auto header = read_header(data_)) {
+                              ElementOrder order, IdAllocator new_id)
+    : map_(map),
+      batch_(batch),
+      order_(order),
+      allocate_id_(std::move(new_id)),
+      stored_value_(data) {
+  if (stored_value_.empty()) stored_value_.assign(1, kPackedTag);
+  if (auto header = decode_tree_header(stored_value_)) {
     header_ = *std::move(header);
     open_trees();
   } else {
-    std::string_view elements = data_;
-    header_.head = collection_detail::take_head(elements);
+    std::string_view elements = stored_value_;
+    header_.metadata = collection_detail::take_metadata(elements);
     is_damaged_ = !decode(elements, packed_page_) || !packed_page_.is_leaf();
     if (is_damaged_) packed_page_ = {};
     packed_bytes_ = elements.size();
@@ -328,23 +333,23 @@ inline Collection::Collection(const OrderedMap& map, Batch* batch, std::string_v
 
 inline void Collection::open_trees() {
   if (batch_ != nullptr) {
-    rows_.emplace(*batch_, header_.id, header_.numbers);
+    rows_.emplace(*batch_, header_.id, header_.page_allocator);
   } else {
     rows_.emplace(map_, header_.id);
   }
   tree_.emplace(*rows_, header_.root);
-  if (order_ == Order::kScore) member_tree_.emplace(*rows_, header_.members);
+  if (order_ == ElementOrder::kScore) member_tree_.emplace(*rows_, header_.member_root);
 }
 
 inline std::string Collection::encoded() {
   if (tree_ && may_have_shrunk_) pack_if_small();
-  if (tree_) return write_header(header_, order_);
+  if (tree_) return encode_tree_header(header_, order_);
   std::string elements;
   count_work(packed_page_.entries.size() * kDecodeCostBytes);
   encode(packed_page_, elements);
-  if (header_.head.empty()) return elements;
+  if (header_.metadata.empty()) return elements;
   std::string data;
-  collection_detail::append_head(data, header_.head);
+  collection_detail::append_metadata(data, header_.metadata);
   return data += elements;
 }
 
@@ -352,18 +357,18 @@ inline std::string Collection::encoded() {
 
 inline void Collection::unpack_if_large() {
   if (packed_bytes_ <= kMaxPackedBytes || is_damaged_) return;
-  header_.id = new_id_();
-  has_made_tree_ = true;
-  header_.numbers = {};
-  header_.root = header_.members = {};
+  header_.id = allocate_id_();
+  is_tree_new_ = true;
+  header_.page_allocator = {};
+  header_.root = header_.member_root = {};
   open_trees();
   for (const Entry& entry : packed_page_.entries) {
-    if (order_ == Order::kHash) {
+    if (order_ == ElementOrder::kHash) {
       tree_->put(tree_key(entry.key), entry.value);
     } else {
       tree_->insert_at(tree_->size(), entry.key, entry.value);
     }
-    if (order_ != Order::kScore) continue;
+    if (order_ != ElementOrder::kScore) continue;
     member_tree_->put(hash_prefixed_key(entry.key.substr(kScoreBytes)),
                       entry.key.substr(0, kScoreBytes));
   }
@@ -381,14 +386,14 @@ inline void Collection::pack_if_small() {
   std::size_t bytes = 1;
   tree_->visit(0, size(), Direction::kForward, [&](const Element& element) {
     const std::string_view key =
-        order_ == Order::kHash ? element.key.substr(kHashBytes) : element.key;
+        order_ == ElementOrder::kHash ? element.key.substr(kHashBytes) : element.key;
     page.entries.push_back(
-        small_element(kept.emplace_front(key), kept.emplace_front(element.value)));
+        make_inline_entry(kept.emplace_front(key), kept.emplace_front(element.value)));
     bytes += size_bytes(page.entries.back(), true);
     return bytes < kMinTreeBytes;
   });
   if (failed() || bytes >= kMinTreeBytes) return;
-  if (has_made_tree_) rows_->drop_all();
+  if (is_tree_new_) rows_->mark_all_as_garbage();
   packed_page_ = std::move(page);
   owned_bytes_ = std::move(kept);
   packed_bytes_ = bytes;
@@ -399,12 +404,12 @@ inline void Collection::pack_if_small() {
 
 // ---- Reading
 
-inline Tree::Position Collection::find(std::string_view key) {
+inline Tree::SearchResult Collection::find(std::string_view key) {
   if (tree_) return tree_->find(tree_key(key));
   const auto begin = packed_page_.entries.begin();
   const auto end = packed_page_.entries.end();
   auto at = end;
-  if (order_ == Order::kHash) {
+  if (order_ == ElementOrder::kHash) {
     at = std::find_if(begin, end, [&](const Entry& entry) { return entry.key == key; });
   } else {
     at = std::partition_point(begin, end, [&](const Entry& entry) { return entry.key < key; });
@@ -412,14 +417,14 @@ inline Tree::Position Collection::find(std::string_view key) {
   const bool found = at != end && at->key == key;
   found_value_ = found ? at->value : std::string_view();
   const auto rank = static_cast<std::uint64_t>(at - begin);
-  count_work(kSearchCostBytes + (order_ == Order::kHash ? 4 * rank : 0));
+  count_work(kSearchCostBytes + (order_ == ElementOrder::kHash ? 4 * rank : 0));
   return {rank, found};
 }
 
 template <class Visit>
 bool Collection::visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
   if (tree_) {
-    const std::size_t hash_bytes = order_ == Order::kHash ? kHashBytes : 0;
+    const std::size_t hash_bytes = order_ == ElementOrder::kHash ? kHashBytes : 0;
     return tree_->visit(first, count, direction, [&](const Element& element) {
       return visit(
           Element{element.key.substr(std::min(hash_bytes, element.key.size())), element.value});
@@ -476,7 +481,7 @@ std::uint64_t Collection::scan(std::uint64_t cursor, std::uint64_t count, Visit 
 
 inline bool Collection::put(std::string_view key, std::string_view value) {
   if (tree_) return tree_->put(tree_key(key), value);
-  const Tree::Position place = find(key);
+  const Tree::SearchResult place = find(key);
   if (place.found) {
     replace_at(place.rank, value);
   } else {
@@ -488,7 +493,7 @@ inline bool Collection::put(std::string_view key, std::string_view value) {
 inline bool Collection::erase(std::string_view key) {
   may_have_shrunk_ = true;
   if (tree_) return tree_->erase(tree_key(key));
-  const Tree::Position place = find(key);
+  const Tree::SearchResult place = find(key);
   if (place.found) erase_range(place.rank, 1);
   return place.found;
 }
@@ -496,7 +501,7 @@ inline bool Collection::erase(std::string_view key) {
 inline void Collection::insert_at(std::uint64_t rank, std::string_view key,
                                   std::string_view value) {
   if (tree_) return tree_->insert_at(rank, key, value);
-  const Entry entry = small_element(store_copy(key), store_copy(value));
+  const Entry entry = make_inline_entry(make_owned_copy(key), make_owned_copy(value));
   packed_page_.entries.insert(packed_page_.entries.begin() + static_cast<std::ptrdiff_t>(rank),
                               entry);
   packed_bytes_ += size_bytes(entry, true);
@@ -508,7 +513,7 @@ inline void Collection::replace_at(std::uint64_t rank, std::string_view value) {
   if (tree_) return tree_->replace_at(rank, value);
   Entry& entry = packed_page_.entries.at(static_cast<std::size_t>(rank));
   packed_bytes_ -= size_bytes(entry, true);
-  entry = small_element(entry.key, store_copy(value));
+  entry = make_inline_entry(entry.key, make_owned_copy(value));
   packed_bytes_ += size_bytes(entry, true);
   unpack_if_large();
 }
@@ -529,7 +534,7 @@ inline std::uint64_t Collection::put_all(std::span<const Element> elements) {
     added += put(elements.front().key, elements.front().value) ? 1 : 0;
   }
   if (elements.empty()) return added;
-  if (order_ != Order::kHash) return added + tree_->put_all(elements);
+  if (order_ != ElementOrder::kHash) return added + tree_->put_all(elements);
   if (!count_work(elements.size() * kSortCostBytes)) return added;
   std::vector<std::string> keys;
   keys.reserve(elements.size());  // keeps the views in `sorted` valid
@@ -554,7 +559,7 @@ inline std::uint64_t Collection::erase_all(std::span<const std::string_view> key
     for (const std::string_view key : keys) erased += erase(key) ? 1 : 0;
     return erased;
   }
-  if (order_ != Order::kHash) return tree_->erase_all(keys);
+  if (order_ != ElementOrder::kHash) return tree_->erase_all(keys);
   if (!count_work(keys.size() * kSortCostBytes)) return erased;
   std::vector<std::string> sorted;
   sorted.reserve(keys.size());
@@ -576,12 +581,12 @@ inline void Collection::insert_all_at(std::uint64_t rank,
 // Copies all pages of a collection to the id `to`, for COPY and MOVE. Each row is read once and
 // copied unchanged, under the same page number. On success, returns kFound and makes `header` refer
 // to the copy.
-[[nodiscard]] inline Lookup copy_pages(Batch& batch, Header& header, const CollectionId& to) {
+[[nodiscard]] inline Lookup copy_pages(Batch& batch, TreeHeader& header, const CollectionId& to) {
   PageRows from(batch, header.id);
-  PageNumbers numbers;
+  PageAllocator numbers;
   PageRows copy(batch, to, numbers);
   std::vector<std::uint64_t> pages;
-  for (const TreeRoot& root : {header.root, header.members}) {
+  for (const TreeRoot& root : {header.root, header.member_root}) {
     if (root.page != 0) pages.push_back(root.page);
   }
   std::string bytes;
@@ -590,14 +595,14 @@ inline void Collection::insert_all_at(std::uint64_t rank,
   while (!pages.empty()) {
     const std::uint64_t number = pages.back();
     pages.pop_back();
-    if (!from.read(number, bytes)) return from.problem();
+    if (!from.read(number, bytes)) return from.read_status();
     if (!decode(bytes, page)) return Lookup::kFailed;
     copy.write(number, bytes);
     for (const Entry& entry : page.entries) {
       if (!page.is_leaf()) {
         pages.push_back(entry.row);
       } else if (entry.row != 0) {
-        if (!from.read(entry.row, large)) return from.problem();
+        if (!from.read(entry.row, large)) return from.read_status();
         copy.write(entry.row, large);
       }
     }

@@ -3,7 +3,7 @@
 // entries that they have not acknowledged.
 //
 //   ConsumerGroup group(stream, "mailers");       if (!group.exists()) ...
-//   group.deliver(ids, group.add_consumer("ann", now_ms), now_ms);      group.acknowledge(ids)
+//   group.record_delivery(ids, group.add_or_touch_consumer("ann", now_ms), now_ms);      group.acknowledge(ids)
 //
 // A group is stored in elements of the stream's collection (collections/stream.hpp). G = number of
 // the group, C = number of the consumer, 4 bytes each:
@@ -44,9 +44,9 @@ struct Consumer {
   std::uint64_t active_ms = 0;  // when the consumer last received an entry; 0: never
 
   // Decodes a consumer from its stored value.
-  [[nodiscard]] static Consumer read(std::string_view value) {
+  [[nodiscard]] static Consumer decode(std::string_view value) {
     ByteReader in(value);
-    return {in.number32(), in.number(), in.at_end() ? 0 : in.number()};
+    return {in.read_varint32(), in.read_varint(), in.at_end() ? 0 : in.read_varint()};
   }
 };
 
@@ -56,18 +56,18 @@ struct PendingEntry {
   std::uint32_t consumer = 0;
   std::uint64_t delivered_ms = 0;
   // How often the entry was delivered.
-  std::uint64_t deliveries = 0;
+  std::uint64_t delivery_count = 0;
 
-  [[nodiscard]] static PendingEntry read(std::string_view value) {
+  [[nodiscard]] static PendingEntry decode(std::string_view value) {
     ByteReader in(value);
-    return {in.number32(), in.number(), in.number()};
+    return {in.read_varint32(), in.read_varint(), in.read_varint()};
   }
   // Returns the pending entry in its storage format.
   [[nodiscard]] std::string encoded() const {
     std::string value;
     append_varint(value, consumer);
     append_varint(value, delivered_ms);
-    append_varint(value, deliveries);
+    append_varint(value, delivery_count);
     return value;
   }
 };
@@ -86,33 +86,33 @@ class ConsumerGroup {
   // Returns the group's number, which is part of the keys of its consumers and pending entries.
   [[nodiscard]] std::uint32_t number() const { return group_number_; }
   // Extracts the consumer group's number from the key of a consumer or a pending entry.
-  [[nodiscard]] static std::uint32_t group_number_in(std::string_view key) {
+  [[nodiscard]] static std::uint32_t group_number_from_key(std::string_view key) {
     const std::string_view number = key.substr(std::min<std::size_t>(1, key.size()), 4);
     return static_cast<std::uint32_t>(read_big_endian(number));
   }
   // Returns the id of the last entry that was delivered.
-  [[nodiscard]] const StreamId& last_id() const { return last_id_; }
+  [[nodiscard]] const StreamId& last_delivered_id() const { return last_delivered_id_; }
   [[nodiscard]] const EntriesRead& entries_read() const { return entries_read_; }
   // Stores the group's last delivered id and entries-read counter. Creates the group if needed.
-  void set(const StreamId& last_id, const EntriesRead& entries_read);
+  void create_or_update(const StreamId& last_id, const EntriesRead& entries_read);
   // Erases the group with all its consumers and pending entries.
   void erase();
 
   // ---- Consumers, sorted by name
-  [[nodiscard]] std::optional<Consumer> consumer(std::string_view name) {
-    if (!elements_.find(key(kConsumer, name)).found) return std::nullopt;
-    return Consumer::read(elements_.value());
+  [[nodiscard]] std::optional<Consumer> find_consumer(std::string_view name) {
+    if (!elements_.find(record_key(kConsumer, name)).found) return std::nullopt;
+    return Consumer::decode(elements_.value());
   }
   // Creates the consumer if needed, records that it was seen at `now_ms`, and returns its number.
   // `active_ms` is when the consumer last received an entry; 0 keeps the stored time.
-  std::uint32_t add_consumer(std::string_view name, std::uint64_t now_ms,
-                             std::uint64_t active_ms = 0);
+  std::uint32_t add_or_touch_consumer(std::string_view name, std::uint64_t now_ms,
+                                      std::uint64_t active_ms = 0);
   // Erases a consumer and its pending entries. Returns the number of these entries.
   std::uint64_t erase_consumer(std::string_view name);
   [[nodiscard]] std::uint64_t consumer_count() {
-    return stream_.range_with_prefix(key(kConsumer)).count;
+    return stream_.range_with_prefix(record_key(kConsumer)).count;
   }
-  [[nodiscard]] std::string name_of(std::uint32_t consumer) {
+  [[nodiscard]] std::string consumer_name(std::uint32_t consumer) {
     if (!elements_.find(key_prefix(kConsumerName, consumer)).found) return {};
     return std::string(elements_.value());
   }
@@ -123,9 +123,9 @@ class ConsumerGroup {
   // ---- Pending entries, of the group or of one consumer
   using ConsumerFilter = std::optional<std::uint32_t>;
   // Returns the pending (delivered but unacknowledged) entry `id`, or nullopt if there is none.
-  [[nodiscard]] std::optional<PendingEntry> pending(const StreamId& id) {
-    if (!elements_.find(key(id)).found) return std::nullopt;
-    return PendingEntry::read(elements_.value());
+  [[nodiscard]] std::optional<PendingEntry> find_pending(const StreamId& id) {
+    if (!elements_.find(record_key(id)).found) return std::nullopt;
+    return PendingEntry::decode(elements_.value());
   }
   [[nodiscard]] std::uint64_t pending_count(ConsumerFilter consumer = {});
   // Calls visit(id, entry) for the pending entries with ids from `first` to `last`, until it
@@ -136,21 +136,21 @@ class ConsumerGroup {
 
   // Records the entries `ids` as pending for `consumer`, and removes them from any other consumer.
   // The ids must ascend.
-  void deliver(std::span<const StreamId> ids, std::uint32_t consumer, std::uint64_t now_ms);
-  // Adds or changes one pending entry. `before` must be the current result of pending(id).
-  void assign(const StreamId& id, const PendingEntry& entry,
-              const std::optional<PendingEntry>& before) {
-    elements_.put(key(id), entry.encoded());
+  void record_delivery(std::span<const StreamId> ids, std::uint32_t consumer, std::uint64_t now_ms);
+  // Adds or changes one pending entry. `before` must be the current result of find_pending(id).
+  void put_pending(const StreamId& id, const PendingEntry& entry,
+                   const std::optional<PendingEntry>& before) {
+    elements_.put(record_key(id), entry.encoded());
     if (before && before->consumer == entry.consumer) return;
-    if (before) elements_.erase(key(id, before->consumer));
-    elements_.put(key(id, entry.consumer), {});
+    if (before) elements_.erase(record_key(id, before->consumer));
+    elements_.put(record_key(id, entry.consumer), {});
   }
   // Removes an entry from the pending entries. Returns whether it was pending.
   bool acknowledge(const StreamId& id) {
-    const std::optional<PendingEntry> entry = pending(id);
+    const std::optional<PendingEntry> entry = find_pending(id);
     if (!entry) return false;
-    elements_.erase(key(id));
-    elements_.erase(key(id, entry->consumer));
+    elements_.erase(record_key(id));
+    elements_.erase(record_key(id, entry->consumer));
     return true;
   }
 
@@ -168,11 +168,11 @@ class ConsumerGroup {
   };
 
   // Returns the key prefix of this consumer group's records of type `kind`.
-  [[nodiscard]] std::string key(RecordKind kind) const { return key_prefix(kind, {}); }
-  [[nodiscard]] std::string key(RecordKind kind, std::string_view rest) const {
+  [[nodiscard]] std::string record_key(RecordKind kind) const { return key_prefix(kind, {}); }
+  [[nodiscard]] std::string record_key(RecordKind kind, std::string_view rest) const {
     return key_prefix(kind, {}).append(rest);
   }
-  [[nodiscard]] std::string key(const StreamId& id, ConsumerFilter consumer = {}) const {
+  [[nodiscard]] std::string record_key(const StreamId& id, ConsumerFilter consumer = {}) const {
     std::string key = key_prefix(consumer ? kPendingByConsumer : kPending, consumer);
     Stream::append_id(key, id);
     return key;
@@ -186,13 +186,13 @@ class ConsumerGroup {
     return key;
   }
   // Removes the entries `ids` from the pending lists of their current consumers.
-  void unassign(std::span<const StreamId> ids);
+  void remove_from_consumers(std::span<const StreamId> ids);
 
   Stream& stream_;
   Collection& elements_;
   std::string name_;
   std::uint32_t group_number_ = 0;
-  StreamId last_id_;
+  StreamId last_delivered_id_;
   EntriesRead entries_read_;
 };
 
@@ -215,53 +215,55 @@ inline ConsumerGroup::ConsumerGroup(Stream& stream, std::string_view name)
     : stream_(stream), elements_(stream.collection()), name_(name) {
   if (!elements_.find(Stream::kGroupKeyPrefix + name_).found) return;
   ByteReader in(elements_.value());
-  group_number_ = in.number32();
-  last_id_ = {in.number(), in.number()};
-  const std::uint64_t entries_read = in.number();
+  group_number_ = in.read_varint32();
+  last_delivered_id_ = {in.read_varint(), in.read_varint()};
+  const std::uint64_t entries_read = in.read_varint();
   if (entries_read != 0) entries_read_ = entries_read - 1;
 }
 
-inline void ConsumerGroup::set(const StreamId& last_id, const EntriesRead& entries_read) {
-  last_id_ = last_id;
+inline void ConsumerGroup::create_or_update(const StreamId& last_id,
+                                            const EntriesRead& entries_read) {
+  last_delivered_id_ = last_id;
   entries_read_ = entries_read;
-  if (!exists()) group_number_ = stream_.head().next_number++;
+  if (!exists()) group_number_ = stream_.metadata().next_number++;
   std::string value;
   append_varint(value, group_number_);
-  append_varint(value, last_id_.time_ms);
-  append_varint(value, last_id_.sequence);
+  append_varint(value, last_delivered_id_.time_ms);
+  append_varint(value, last_delivered_id_.sequence);
   append_varint(value, entries_read_ ? *entries_read_ + 1 : 0);
   elements_.put(Stream::kGroupKeyPrefix + name_, value);
 }
 
 inline void ConsumerGroup::erase() {
-  std::string group_prefix = key(kConsumer);
+  std::string group_prefix = record_key(kConsumer);
   group_prefix.pop_back();
   const Stream::Range range = stream_.range_with_prefix(std::move(group_prefix));
   elements_.erase_range(range.first, range.count);
   elements_.erase(Stream::kGroupKeyPrefix + name_);
-  stream_.set_dirty();  // wakes clients that are blocked in XREADGROUP on this group
+  stream_.request_reader_wakeup();  // wakes clients that are blocked in XREADGROUP on this group
   group_number_ = 0;
 }
 
 // ---- Consumers ----------------------------------------------------------------------------------
 
-inline std::uint32_t ConsumerGroup::add_consumer(std::string_view name, std::uint64_t now_ms,
-                                                 std::uint64_t active_ms) {
-  const std::optional<Consumer> known = consumer(name);
+inline std::uint32_t ConsumerGroup::add_or_touch_consumer(std::string_view name,
+                                                          std::uint64_t now_ms,
+                                                          std::uint64_t active_ms) {
+  const std::optional<Consumer> known = find_consumer(name);
   if (known && active_ms == 0) active_ms = known->active_ms;
   if (known && known->seen_ms == now_ms && known->active_ms == active_ms) return known->number;
-  const std::uint32_t number = known ? known->number : stream_.head().next_number++;
+  const std::uint32_t number = known ? known->number : stream_.metadata().next_number++;
   std::string value;
   append_varint(value, number);
   append_varint(value, now_ms);
   append_varint(value, active_ms);
-  elements_.put(key(kConsumer, name), value);
+  elements_.put(record_key(kConsumer, name), value);
   if (!known) elements_.put(key_prefix(kConsumerName, number), name);
   return number;
 }
 
 inline std::uint64_t ConsumerGroup::erase_consumer(std::string_view name) {
-  const std::optional<Consumer> known = consumer(name);
+  const std::optional<Consumer> known = find_consumer(name);
   if (!known) return 0;
   const Stream::Range consumer_range =
       stream_.range_with_prefix(key_prefix(kPendingByConsumer, known->number));
@@ -270,22 +272,22 @@ inline std::uint64_t ConsumerGroup::erase_consumer(std::string_view name) {
                   [&](const Element& element) {
                     const std::size_t id_at =
                         element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
-                    pending.push_back(key(kPending, element.key.substr(id_at)));
+                    pending.push_back(record_key(kPending, element.key.substr(id_at)));
                     return true;
                   });
   elements_.erase_range(consumer_range.first, consumer_range.count);
   elements_.erase_all(std::vector<std::string_view>(pending.begin(), pending.end()));
   elements_.erase(key_prefix(kConsumerName, known->number));
-  elements_.erase(key(kConsumer, name));
+  elements_.erase(record_key(kConsumer, name));
   return consumer_range.count;
 }
 
 template <class Visit>
 void ConsumerGroup::visit_consumers(Visit visit) {
-  const std::string prefix = key(kConsumer);
+  const std::string prefix = record_key(kConsumer);
   const Stream::Range range = stream_.range_with_prefix(prefix);
   elements_.visit(range.first, range.count, Direction::kForward, [&](const Element& element) {
-    return visit(element.key.substr(prefix.size()), Consumer::read(element.value));
+    return visit(element.key.substr(prefix.size()), Consumer::decode(element.value));
   });
 }
 
@@ -297,9 +299,9 @@ void ConsumerGroup::decode_element(const Element& element, OnConsumer on_consume
   constexpr std::size_t kKindOffset = 5;
   if (element.key.size() <= kKindOffset) return;
   const std::string_view rest = element.key.substr(kKindOffset + 1);
-  if (element.key[kKindOffset] == kConsumer) on_consumer(rest, Consumer::read(element.value));
+  if (element.key[kKindOffset] == kConsumer) on_consumer(rest, Consumer::decode(element.value));
   if (element.key[kKindOffset] != kPending) return;
-  on_pending(Stream::read_id(rest), PendingEntry::read(element.value));
+  on_pending(Stream::decode_id(rest), PendingEntry::decode(element.value));
 }
 
 // ---- Pending entries ----------------------------------------------------------------------------
@@ -313,44 +315,45 @@ template <class Visit>
 void ConsumerGroup::visit_pending(const StreamId& first, const StreamId& last,
                                   ConsumerFilter consumer, Visit visit, Direction direction) {
   if (first > last) return;
-  const std::uint64_t from = elements_.find(key(first, consumer)).rank;
-  const Tree::Position end = elements_.find(key(last, consumer));
+  const std::uint64_t from = elements_.find(record_key(first, consumer)).rank;
+  const Tree::SearchResult end = elements_.find(record_key(last, consumer));
   const std::uint64_t to = end.rank + (end.found ? 1 : 0);
   elements_.visit(from, to - std::min(from, to), direction, [&](const Element& element) {
     const std::size_t id_at = element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
-    const StreamId id = Stream::read_id(element.key.substr(id_at));
-    if (!consumer) return visit(id, PendingEntry::read(element.value));
-    const std::optional<PendingEntry> entry = pending(id);
+    const StreamId id = Stream::decode_id(element.key.substr(id_at));
+    if (!consumer) return visit(id, PendingEntry::decode(element.value));
+    const std::optional<PendingEntry> entry = find_pending(id);
     return entry && visit(id, *entry);
   });
 }
 
-inline void ConsumerGroup::deliver(std::span<const StreamId> ids, std::uint32_t consumer,
-                                   std::uint64_t now_ms) {
+inline void ConsumerGroup::record_delivery(std::span<const StreamId> ids, std::uint32_t consumer,
+                                           std::uint64_t now_ms) {
   if (ids.empty()) return;
   // Some ids may already be pending if XGROUP SETID has moved the group backwards.
-  unassign(ids);
+  remove_from_consumers(ids);
   const std::string value = PendingEntry{consumer, now_ms, 1}.encoded();
   std::vector<std::string> keys;
   keys.reserve(2 * ids.size());
   std::vector<Element> elements;
   elements.reserve(ids.size());
-  for (const StreamId& id : ids) elements.push_back({keys.emplace_back(key(id)), value});
+  for (const StreamId& id : ids) elements.push_back({keys.emplace_back(record_key(id)), value});
   elements_.put_all(elements);
   elements.clear();
-  for (const StreamId& id : ids) elements.push_back({keys.emplace_back(key(id, consumer)), {}});
+  for (const StreamId& id : ids)
+    elements.push_back({keys.emplace_back(record_key(id, consumer)), {}});
   elements_.put_all(elements);
 }
 
-inline void ConsumerGroup::unassign(std::span<const StreamId> ids) {
+inline void ConsumerGroup::remove_from_consumers(std::span<const StreamId> ids) {
   std::vector<std::string> keys;
   const auto collect_key = [&](const StreamId& id, const PendingEntry& entry) {
-    if (std::ranges::binary_search(ids, id)) keys.push_back(key(id, entry.consumer));
+    if (std::ranges::binary_search(ids, id)) keys.push_back(record_key(id, entry.consumer));
     return true;
   };
   if (ids.size() > 1) {
     visit_pending(ids.front(), ids.back(), {}, collect_key);
-  } else if (const auto entry = pending(ids.front())) {
+  } else if (const auto entry = find_pending(ids.front())) {
     collect_key(ids.front(), *entry);
   }
   for (const std::string& key : keys) elements_.erase(key);

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/collections/hash.hpp - Hash: fields with values, some of which may expire.
 //
-//   hash.put("a", "1")   hash.set_expiry("a", 1700000000000)   hash.expiry("a")
+//   hash.put("a", "1")   hash.set_field_expiry("a", 1700000000000)   hash.field_expiry_ms("a")
 //
 // The expiry times are a sorted set of fields, which is stored as the head of the collection
-// (Collection::head()). A hash in which no field expires has no head.
+// (Collection::encoded()). A hash in which no field expires has no head.
 //
 //   head   first-ms  last-ms  the sorted set        varints; see FieldExpiryTimes
 //
@@ -31,7 +31,7 @@
 namespace seshat::collections {
 
 // The latest expiry time that a field can have, as in Redis. A double represents it exactly.
-inline constexpr std::uint64_t kMaxFieldTimeMs = (1ULL << 46) - 1;
+inline constexpr std::uint64_t kMaxFieldExpiryMs = (1ULL << 46) - 1;
 
 struct FieldExpiryTimes {
   std::uint64_t first_expiry_ms = 0;  // when the first field expires
@@ -39,18 +39,18 @@ struct FieldExpiryTimes {
   std::string_view sorted_set = {};   // encoded sorted set of the fields, scored by expiry time
 
   // Decodes the expiry times of fields from a stored hash. Returns nullopt if no field expires.
-  [[nodiscard]] static std::optional<FieldExpiryTimes> of(std::string_view data) {
-    const std::string_view head = collection_detail::take_head(data);
+  [[nodiscard]] static std::optional<FieldExpiryTimes> from_stored_hash(std::string_view data) {
+    const std::string_view head = collection_detail::take_metadata(data);
     if (head.empty()) return std::nullopt;
     ByteReader in(head);
-    FieldExpiryTimes times{in.number(), in.number()};
+    FieldExpiryTimes times{in.read_varint(), in.read_varint()};
     if (!in.failed())
       times.sorted_set =
           head.substr(varint_bytes(times.first_expiry_ms) + varint_bytes(times.last_expiry_ms));
     return times;
   }
   // Encodes the earliest and latest expiry time and `sorted_set`, for the hash's header.
-  [[nodiscard]] std::string head() const {
+  [[nodiscard]] std::string encoded() const {
     std::string head;
     append_varint(head, first_expiry_ms);
     append_varint(head, last_expiry_ms);
@@ -64,20 +64,20 @@ class Hash {
  public:
   // Opens a hash for reading. Fields that expire at `now_ms` or earlier are treated as absent.
   Hash(const OrderedMap& map, std::string_view data, std::uint64_t now_ms)
-      : fields_(map, data, Order::kHash), now_ms_(now_ms) {
-    const auto stored = FieldExpiryTimes::of(data);
+      : fields_(map, data, ElementOrder::kHash), now_ms_(now_ms) {
+    const auto stored = FieldExpiryTimes::from_stored_hash(data);
     if (!stored) return;
     expiry_times_ = std::make_unique<SortedSet>(map, stored->sorted_set);
     if (stored->first_expiry_ms <= now_ms) expired_count_ = count_expired_by(now_ms);
   }
-  Hash(Batch& batch, std::string_view data, std::uint64_t now_ms, Collection::NewId new_id)
-      : fields_(batch, data, Order::kHash, new_id),
+  Hash(Batch& batch, std::string_view data, std::uint64_t now_ms, Collection::IdAllocator new_id)
+      : fields_(batch, data, ElementOrder::kHash, new_id),
         now_ms_(now_ms),
         batch_(&batch),
-        new_id_(std::move(new_id)) {
-    const auto stored = FieldExpiryTimes::of(data);
+        allocate_id_(std::move(new_id)) {
+    const auto stored = FieldExpiryTimes::from_stored_hash(data);
     if (!stored) return;
-    expiry_times_ = std::make_unique<SortedSet>(batch, stored->sorted_set, new_id_);
+    expiry_times_ = std::make_unique<SortedSet>(batch, stored->sorted_set, allocate_id_);
     if (stored->first_expiry_ms <= now_ms) expired_count_ = count_expired_by(now_ms);
   }
 
@@ -88,7 +88,7 @@ class Hash {
   // Returns the stored fields, including expired ones.
   [[nodiscard]] Collection& collection() { return fields_; }
   // Returns the sorted set of expiry times, or null if no field expires.
-  [[nodiscard]] Collection* times() {
+  [[nodiscard]] Collection* expiry_collection() {
     return expiry_times_ ? &expiry_times_->collection() : nullptr;
   }
   [[nodiscard]] bool failed() const {
@@ -103,18 +103,18 @@ class Hash {
     if (!expiry_times_) return fields_.encoded();
     const std::string set = expiry_times_->collection().encoded();
     const std::uint64_t count = expiry_times_->size();
-    fields_.set_head(
+    fields_.set_metadata(
         count == 0 ? ""
                    : FieldExpiryTimes{expiry_at_rank(0),
                                       count == fields_.size() ? expiry_at_rank(count - 1) : 0, set}
-                         .head());
+                         .encoded());
     return fields_.encoded();
   }
 
   // ---- Fields
 
-  [[nodiscard]] Tree::Position find(std::string_view field) {
-    return is_expired(field) ? Tree::Position{} : fields_.find(field);
+  [[nodiscard]] Tree::SearchResult find(std::string_view field) {
+    return is_expired(field) ? Tree::SearchResult{} : fields_.find(field);
   }
   // Returns the value of the field that find() has just found.
   [[nodiscard]] std::string_view value() { return fields_.value(); }
@@ -131,9 +131,9 @@ class Hash {
       }
       return wants_more && !failed();
     }
-    const std::uint64_t from = first == 0 ? 0 : stored_rank(first);
+    const std::uint64_t from = first == 0 ? 0 : live_to_stored_rank(first);
     const std::uint64_t end =
-        first + count >= size() ? fields_.size() : stored_rank(first + count - 1) + 1;
+        first + count >= size() ? fields_.size() : live_to_stored_rank(first + count - 1) + 1;
     return fields_.visit(from, end - from, direction, [&](const Element& field) {
       return is_expired(field.key) || visit(field);
     });
@@ -146,14 +146,14 @@ class Hash {
   }
   // Sets the value of a field. A field that has not expired keeps its expiry time.
   void put(std::string_view field, std::string_view value) {
-    if (is_expired(field)) set_expiry(field, std::nullopt);
+    if (is_expired(field)) set_field_expiry(field, std::nullopt);
     fields_.put(field, value);
   }
   // Sets many fields and clears their expiry times. Returns how many fields are new.
   std::uint64_t put_all(std::span<const Element> fields) {
     const std::uint64_t before = size();
     for (std::size_t i = 0; expiry_times_ && i < fields.size(); ++i)
-      set_expiry(fields[i].key, std::nullopt);
+      set_field_expiry(fields[i].key, std::nullopt);
     fields_.put_all(fields);
     return size() - before;
   }
@@ -170,25 +170,25 @@ class Hash {
 
   // ---- Expiry times, in milliseconds since 1970; nullopt: never
 
-  [[nodiscard]] std::optional<std::uint64_t> expiry(std::string_view field) {
+  [[nodiscard]] std::optional<std::uint64_t> field_expiry_ms(std::string_view field) {
     const std::optional<double> score = expiry_times_ ? expiry_times_->score(field) : std::nullopt;
     return score ? std::optional(static_cast<std::uint64_t>(*score)) : std::nullopt;
   }
   // Sets or clears a field's expiry time. To set a time, the field must exist and the time must be
   // in the future.
-  void set_expiry(std::string_view field, std::optional<std::uint64_t> at_ms) {
+  void set_field_expiry(std::string_view field, std::optional<std::uint64_t> at_ms) {
     if (is_expired(field)) --expired_count_;
     if (!at_ms) {
       if (expiry_times_) expiry_times_->erase(field);
       return;
     }
-    if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", new_id_);
-    expiry_times_->put(field, static_cast<double>(std::min(*at_ms, kMaxFieldTimeMs)),
+    if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
+    expiry_times_->put(field, static_cast<double>(std::min(*at_ms, kMaxFieldExpiryMs)),
                        expiry_times_->score(field));
   }
-  // Sets the expiry times of distinct fields that have none yet, much faster than set_expiry().
-  void add_expiries(std::span<const SortedSet::ScoredMember> times) {
-    if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", new_id_);
+  // Sets the expiry times of distinct fields that have none yet, much faster than set_field_expiry().
+  void add_field_expiries(std::span<const SortedSet::ScoredMember> times) {
+    if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
     expiry_times_->add_all(times);
   }
   // Returns whether a field that has not expired yet will have expired by the time `ms`.
@@ -218,7 +218,7 @@ class Hash {
     return expiry_times_->count_up_to(static_cast<double>(ms));
   }
   [[nodiscard]] bool is_expired(std::string_view field) {
-    return expired_count_ != 0 && expiry(field).value_or(now_ms_ + 1) <= now_ms_;
+    return expired_count_ != 0 && field_expiry_ms(field).value_or(now_ms_ + 1) <= now_ms_;
   }
   [[nodiscard]] std::uint64_t expiry_at_rank(std::uint64_t rank) {
     double found = 0;
@@ -230,7 +230,7 @@ class Hash {
   }
   // Converts a rank among the unexpired fields to a rank among all stored fields. The hash must not
   // change between calls, because the ranks of the expired fields are cached.
-  [[nodiscard]] std::uint64_t stored_rank(std::uint64_t rank) {
+  [[nodiscard]] std::uint64_t live_to_stored_rank(std::uint64_t rank) {
     if (expired_count_ != 0 && live_counts_before_expired_.empty()) {
       expiry_times_->visit(0, expired_count_, Direction::kForward,
                            [&](std::string_view field, double) {
@@ -249,9 +249,9 @@ class Hash {
   // Collects the ranks of all unexpired fields in live_ranks_, and returns true. Returns false
   // instead if the search is not allowed, or if skipping the expired fields is cheaper.
   bool try_collect_live_ranks() {
-    constexpr std::uint64_t kFieldsPerSearch = 32;
-    if (!may_search_live_fields_ || expired_count_ <= kFieldsPerSearch * size() ||
-        fields_.is_packed() || times()->is_packed())
+    constexpr std::uint64_t kMinExpiredToLiveRatio = 32;
+    if (!may_search_live_fields_ || expired_count_ <= kMinExpiredToLiveRatio * size() ||
+        fields_.is_packed() || expiry_collection()->is_packed())
       return false;
     expiry_times_->visit(expired_count_, expiry_times_->size() - expired_count_,
                          Direction::kForward, [&](std::string_view field, double) {
@@ -273,7 +273,8 @@ class Hash {
     const std::uint64_t middle = from + (to - from) / 2;
     std::uint64_t members_middle = 0;
     fields_.visit(middle, 1, Direction::kForward, [&](const Element& field) {
-      members_middle = times()->members()->find(Collection::hash_prefixed_key(field.key)).rank;
+      members_middle =
+          expiry_collection()->member_tree()->find(Collection::hash_prefixed_key(field.key)).rank;
       return false;
     });
     collect_persistent_ranks(from, middle, members_from, members_middle);
@@ -283,7 +284,7 @@ class Hash {
   Collection fields_;
   const std::uint64_t now_ms_;
   Batch* const batch_ = nullptr;
-  const Collection::NewId new_id_;
+  const Collection::IdAllocator allocate_id_;
   std::unique_ptr<SortedSet> expiry_times_;
   std::uint64_t expired_count_ = 0;  // number of fields that have expired but are still stored
   // For each expired field, the number of unexpired fields before it in fields_.
@@ -297,15 +298,15 @@ class Hash {
 // Copies the pages that hold the expiry times of a hash's fields, and makes the stored hash,
 // `data`, refer to the new pages. Returns kFound, or why a page could not be read.
 [[nodiscard]] inline Lookup copy_expiry_pages(Batch& batch, std::string& data,
-                                              const Collection::NewId& new_id) {
-  const auto times = FieldExpiryTimes::of(data);
-  auto header = times ? read_header(times->sorted_set) : std::nullopt;
+                                              const Collection::IdAllocator& new_id) {
+  const auto times = FieldExpiryTimes::from_stored_hash(data);
+  auto header = times ? decode_tree_header(times->sorted_set) : std::nullopt;
   if (!header) return Lookup::kFound;
   const Lookup lookup = copy_pages(batch, *header, new_id());
-  Collection fields(batch, data, Order::kHash);
-  fields.set_head(FieldExpiryTimes{times->first_expiry_ms, times->last_expiry_ms,
-                                   write_header(*header, Order::kScore)}
-                      .head());
+  Collection fields(batch, data, ElementOrder::kHash);
+  fields.set_metadata(FieldExpiryTimes{times->first_expiry_ms, times->last_expiry_ms,
+                                       encode_tree_header(*header, ElementOrder::kScore)}
+                          .encoded());
   data = fields.encoded();
   return lookup;
 }

@@ -35,7 +35,8 @@ inline constexpr std::size_t kSplitAboveBytes = 2048;  // a larger page is split
 inline constexpr std::size_t kMergeBelowBytes = 512;  // a smaller page may be merged with a sibling
 inline constexpr std::size_t kMaxMergedBytes = 1536;  // the largest page that a merge may produce
 inline constexpr std::size_t kMaxInlineBytes = 512;   // a larger element has a row of its own
-inline constexpr std::size_t kKeyPrefixBytes = 128;   // key bytes that a large element keeps inline
+inline constexpr std::size_t kInlineKeyPrefixBytes =
+    128;                                              // key bytes that a large element keeps inline
 inline constexpr std::size_t kMaxPackedBytes = 4096;  // a larger collection becomes a tree
 inline constexpr std::size_t kMinTreeBytes = 1024;    // a smaller tree is packed into one row
 
@@ -54,7 +55,7 @@ struct Entry {
 };
 
 // Returns the page entry for an element that is stored inline, without an overflow row.
-[[nodiscard]] inline Entry small_element(std::string_view key, std::string_view value) {
+[[nodiscard]] inline Entry make_inline_entry(std::string_view key, std::string_view value) {
   return {key, value, 0, 1, key.size(), value.size()};
 }
 
@@ -65,7 +66,7 @@ struct Page {
   std::vector<Entry> entries;
 
   [[nodiscard]] bool is_leaf() const { return level == 0; }
-  [[nodiscard]] std::uint64_t count() const;
+  [[nodiscard]] std::uint64_t element_count() const;
   [[nodiscard]] std::size_t size_bytes() const;
 };
 
@@ -106,19 +107,19 @@ class ByteReader {
   [[nodiscard]] const char* position() const { return position_; }
 
   // Reads the next varint.
-  [[nodiscard]] std::uint64_t number() {
+  [[nodiscard]] std::uint64_t read_varint() {
     if (position_ == end_ || static_cast<unsigned char>(*position_) >= 0x80)
       return read_multibyte_varint();
     return static_cast<unsigned char>(*position_++);
   }
   // Reads a varint, and fails if it does not fit in 32 bits.
-  [[nodiscard]] std::uint32_t number32() {
-    const std::uint64_t number = this->number();
+  [[nodiscard]] std::uint32_t read_varint32() {
+    const std::uint64_t number = this->read_varint();
     return static_cast<std::uint32_t>(number <= std::numeric_limits<std::uint32_t>::max() ? number
                                                                                           : fail());
   }
   // Reads the next `size` bytes. If fewer remain, marks the reader as failed.
-  [[nodiscard]] std::string_view bytes(std::uint64_t size) {
+  [[nodiscard]] std::string_view read_bytes(std::uint64_t size) {
     if (size > static_cast<std::uint64_t>(end_ - position_)) size = fail();
     const std::string_view taken(position_, static_cast<std::size_t>(size));
     position_ += size;
@@ -151,7 +152,7 @@ class ByteReader {
 // Bodies
 // =================================================================================================
 
-inline std::uint64_t Page::count() const {
+inline std::uint64_t Page::element_count() const {
   if (is_leaf()) return entries.size();
   std::uint64_t count = 0;
   for (const Entry& entry : entries) count += entry.count;
@@ -193,13 +194,14 @@ inline char* write_entry(char* at, const Entry& entry, bool is_leaf) {
 
 inline void read_element(ByteReader& in, Entry& entry) {
   const char* const begin = in.position();
-  const std::uint64_t key = in.number();
+  const std::uint64_t key = in.read_varint();
   const bool is_large = key % 2 != 0;
   const auto key_bytes = static_cast<std::size_t>(key / 2);
-  const auto value_bytes = static_cast<std::size_t>(in.number());
-  entry.row = is_large ? in.number() : 0;
-  entry.key = in.bytes(is_large && key_bytes > kKeyPrefixBytes ? kKeyPrefixBytes : key_bytes);
-  entry.value = in.bytes(is_large ? 0 : value_bytes);
+  const auto value_bytes = static_cast<std::size_t>(in.read_varint());
+  entry.row = is_large ? in.read_varint() : 0;
+  entry.key = in.read_bytes(is_large && key_bytes > kInlineKeyPrefixBytes ? kInlineKeyPrefixBytes
+                                                                          : key_bytes);
+  entry.value = in.read_bytes(is_large ? 0 : value_bytes);
   entry.count = 1;
   entry.key_bytes = key_bytes;
   entry.value_bytes = value_bytes;
@@ -208,9 +210,9 @@ inline void read_element(ByteReader& in, Entry& entry) {
 
 // Decodes one child pointer of an inner page into `entry`.
 inline void read_child(ByteReader& in, Entry& entry) {
-  entry.row = in.number();
-  entry.count = in.number();
-  entry.key = in.bytes(in.number());
+  entry.row = in.read_varint();
+  entry.count = in.read_varint();
+  entry.key = in.read_bytes(in.read_varint());
   entry.value = {};
   entry.encoded = {};
   entry.key_bytes = entry.value_bytes = 0;
@@ -251,7 +253,7 @@ inline void encode(const Page& page, std::string& out) {
 [[gnu::flatten]] inline bool decode(std::string_view bytes, Page& page) {
   constexpr std::size_t kInitialEntries = 12;  // minimum size of `entries`; small is cheaper
   ByteReader in(bytes);
-  const std::string_view level = in.bytes(1);
+  const std::string_view level = in.read_bytes(1);
   page.level = level.empty() ? 0 : static_cast<std::uint8_t>(level.front());
   std::size_t count = 0;
   while (!in.at_end()) {

@@ -2,7 +2,7 @@
 // seshat/collections/page_rows.hpp - PageRows: the rows that belong to one large collection.
 //
 //   40  SS SS  DD DD DD DD  II (8 bytes)   PP (8 bytes)     a page, or the rest of an element
-//   50  SS SS  DD DD DD DD  II (8 bytes)  [PP (8 bytes)]    garbage: see sweep()
+//   50  SS SS  DD DD DD DD  II (8 bytes)  [PP (8 bytes)]    garbage: see find_garbage_rows()
 //
 // SS = slot, DD = internal number of the database, II = the collection's number, which is never
 // used again, PP = the page's number. All of them are big-endian.
@@ -39,29 +39,29 @@ struct CollectionId {
 
   friend bool operator==(const CollectionId&, const CollectionId&) = default;
 };
-// The size of a collection_key(): prefix (1 byte), slot (2), database (4) and number (8).
-inline constexpr std::size_t kCollectionKeyBytes = 15;
+// The size of a row_key_prefix(): prefix (1 byte), slot (2), database (4) and number (8).
+inline constexpr std::size_t kRowKeyPrefixBytes = 15;
 
 // Returns the key prefix that all rows of a collection share. `prefix` selects the rows: pages
 // (kPagePrefix) or garbage markers (kGarbagePrefix).
-[[nodiscard]] std::string collection_key(char prefix, const CollectionId& id);
+[[nodiscard]] std::string row_key_prefix(char prefix, const CollectionId& id);
 void append_page_number(std::string& key, std::uint64_t page);
 // Returns the row key of a page (with kPagePrefix) or of its garbage marker (with kGarbagePrefix).
 [[nodiscard]] inline std::string page_key(char prefix, const CollectionId& id, std::uint64_t page) {
-  std::string key = collection_key(prefix, id);
+  std::string key = row_key_prefix(prefix, id);
   append_page_number(key, page);
   return key;
 }
-// Marks all pages of a collection as garbage, for sweep() to remove.
-inline void drop_all_pages(Batch& batch, const CollectionId& id) {
+// Marks all pages of a collection as garbage, for find_garbage_rows() to remove.
+inline void mark_pages_as_garbage(Batch& batch, const CollectionId& id) {
   // The value "1" has no meaning. An empty value would make the store read the row twice.
-  batch.put(collection_key(kGarbagePrefix, id), "1");
+  batch.put(row_key_prefix(kGarbagePrefix, id), "1");
 }
 
 // The state of a collection's page number allocator, stored in the collection's header. Page
 // numbers have 64 bits because most are never reused; for example, the numbers in a deleted subtree
 // are lost. A stream that is constantly trimmed may use a billion numbers each week.
-struct PageNumbers {
+struct PageAllocator {
   // The maximum length of the free list. A short list is enough for a queue of constant length,
   // which frees one page for each page that it allocates.
   static constexpr std::size_t kMaxFreePages = 8;
@@ -70,7 +70,7 @@ struct PageNumbers {
   // The numbers of erased pages, which can be reused.
   std::vector<std::uint64_t> free = {};
 
-  friend bool operator==(const PageNumbers&, const PageNumbers&) = default;
+  friend bool operator==(const PageAllocator&, const PageAllocator&) = default;
 };
 
 // The costs of processing one element. They count against a request's work budget, in addition to
@@ -83,15 +83,15 @@ inline constexpr std::uint64_t kSortCostBytes = 600;   // cost of hashing and so
 class PageRows {
  public:
   PageRows(const OrderedMap& map, const CollectionId& id)
-      : map_(map), key_buffer_(collection_key(kPagePrefix, id)), id_(id) {}
-  PageRows(Batch& batch, const CollectionId& id, PageNumbers& numbers) : PageRows(batch, id) {
+      : map_(map), key_buffer_(row_key_prefix(kPagePrefix, id)), id_(id) {}
+  PageRows(Batch& batch, const CollectionId& id, PageAllocator& numbers) : PageRows(batch, id) {
     batch_ = &batch;
-    page_numbers_ = &numbers;
+    page_allocator_ = &numbers;
   }
 
   [[nodiscard]] bool failed() const { return read_status_ != Lookup::kFound; }
   // Returns why a row could not be read, or kFound if all reads have succeeded.
-  [[nodiscard]] Lookup problem() const { return read_status_; }
+  [[nodiscard]] Lookup read_status() const { return read_status_; }
   // Records the first failure. Always returns false, so that callers can write `return fail()`.
   bool fail(Lookup why = Lookup::kFailed) {
     if (!failed()) read_status_ = why;
@@ -99,14 +99,14 @@ class PageRows {
   }
 
   // Return the total size of the rows that this object has read and written, respectively.
-  [[nodiscard]] std::uint64_t read_bytes() const { return read_bytes_; }
-  [[nodiscard]] std::uint64_t written_bytes() const { return written_bytes_; }
+  [[nodiscard]] std::uint64_t bytes_read() const { return bytes_read_; }
+  [[nodiscard]] std::uint64_t bytes_written() const { return bytes_written_; }
 
   // Reads a page into `bytes`. Returns false if its row can't be read.
   [[nodiscard]] bool read(std::uint64_t page, std::string& bytes);
   // Charges the request's budget for searches in pages that were already read.
   bool charge_for_searches(std::uint64_t elements = 1) {
-    return count_work(elements * kLookupCostBytes);
+    return count_work(elements * kWorkPerLookup);
   }
   // Charges `bytes` to the request's work budget. Records a failure and returns false if the budget
   // is exceeded.
@@ -114,40 +114,40 @@ class PageRows {
     return map_.count_work(bytes) || fail(Lookup::kNotInMemory);
   }
   void write(std::uint64_t page, std::string_view bytes) {
-    written_bytes_ += bytes.size();
+    bytes_written_ += bytes.size();
     batch_->put(row_key(page), bytes);
   }
   // Erases a page, and keeps its number for reuse if the free list has room.
   void erase(std::uint64_t page) {
     batch_->erase(row_key(page));
-    if (page_numbers_->free.size() < PageNumbers::kMaxFreePages)
-      page_numbers_->free.push_back(page);
+    if (page_allocator_->free.size() < PageAllocator::kMaxFreePages)
+      page_allocator_->free.push_back(page);
   }
   // Returns an unused page number. Reuses the number of a freed page if there is one.
-  [[nodiscard]] std::uint64_t allocate();
-  // Marks a page and its subtree as garbage, for sweep() to remove.
-  void drop(std::uint64_t page) {
+  [[nodiscard]] std::uint64_t allocate_page();
+  // Marks a page and its subtree as garbage, for find_garbage_rows() to remove.
+  void mark_subtree_as_garbage(std::uint64_t page) {
     // The value "1" has no meaning. An empty value would make the store read the row twice.
     batch_->put(page_key(kGarbagePrefix, id_, page), "1");
   }
   // Marks all pages of the collection as garbage.
-  void drop_all() { drop_all_pages(*batch_, id_); }
+  void mark_all_as_garbage() { mark_pages_as_garbage(*batch_, id_); }
 
  private:
   [[nodiscard]] const std::string& row_key(std::uint64_t page) {
-    key_buffer_.resize(kCollectionKeyBytes);
+    key_buffer_.resize(kRowKeyPrefixBytes);
     append_page_number(key_buffer_, page);
     return key_buffer_;
   }
 
   const OrderedMap& map_;
   Batch* batch_ = nullptr;  // null if the collection is open only for reading
-  PageNumbers* page_numbers_ = nullptr;
+  PageAllocator* page_allocator_ = nullptr;
   std::string key_buffer_;  // buffer for row_key()
   CollectionId id_;
   Lookup read_status_ = Lookup::kFound;
-  std::uint64_t read_bytes_ = 0;
-  std::uint64_t written_bytes_ = 0;
+  std::uint64_t bytes_read_ = 0;
+  std::uint64_t bytes_written_ = 0;
 };
 
 // ---- Garbage ------------------------------------------------------------------------------------
@@ -159,10 +159,10 @@ class PageRows {
 // then removes the pages by itself, outside the log, once the row is in RocksDB. Nothing reads
 // these pages any more, so replicas may differ in them for a while.
 
-// The rows of deleted collection pages that one call of sweep() has found.
-struct SweepResult {
+// The rows of deleted collection pages that one call of find_garbage_rows() has found.
+struct GarbageRows {
   std::vector<std::string> rows;  // keys of the rows to remove
-  // Whether `rows` has all remaining rows, ending with the garbage marker. If false, call sweep()
+  // Whether `rows` has all remaining rows, ending with the garbage marker. If false, call find_garbage_rows()
   // again.
   bool is_complete = false;
 };
@@ -171,15 +171,15 @@ struct SweepResult {
 // kFound, or why a row could not be read. A subtree is swept from its leaves upwards, so that an
 // interrupted sweep can resume. `swept_until` is the last row that the previous call found for the
 // same marker.
-[[nodiscard]] Lookup sweep(const OrderedMap& map, std::string_view garbage_row,
-                           std::size_t max_rows, SweepResult& found,
-                           std::string_view swept_until = {});
+[[nodiscard]] Lookup find_garbage_rows(const OrderedMap& map, std::string_view garbage_row,
+                                       std::size_t max_rows, GarbageRows& found,
+                                       std::string_view swept_until = {});
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline std::string collection_key(char prefix, const CollectionId& id) {
+inline std::string row_key_prefix(char prefix, const CollectionId& id) {
   std::string key(1, prefix);
   append_big_endian(key, id.slot, 2);
   append_big_endian(key, id.database, 4);
@@ -195,19 +195,19 @@ inline bool PageRows::read(std::uint64_t page, std::string& bytes) {
   if (failed()) return false;
   const Lookup lookup = map_.get(row_key(page), bytes);
   if (lookup == Lookup::kFound) {
-    read_bytes_ += bytes.size();
+    bytes_read_ += bytes.size();
     return true;
   }
   return fail(lookup == Lookup::kAbsent ? Lookup::kFailed : lookup);
 }
 
-inline std::uint64_t PageRows::allocate() {
-  if (!page_numbers_->free.empty()) {
-    const std::uint64_t page = page_numbers_->free.back();
-    page_numbers_->free.pop_back();
+inline std::uint64_t PageRows::allocate_page() {
+  if (!page_allocator_->free.empty()) {
+    const std::uint64_t page = page_allocator_->free.back();
+    page_allocator_->free.pop_back();
     return page;
   }
-  return page_numbers_->next++;
+  return page_allocator_->next++;
 }
 
 // ---- Garbage
@@ -215,7 +215,7 @@ inline std::uint64_t PageRows::allocate() {
 namespace garbage_detail {
 
 // Returns the row key of `page`. `collection` is the key prefix of the collection's rows.
-inline std::string page_row(std::string_view collection, std::uint64_t page) {
+inline std::string page_row_key(std::string_view collection, std::uint64_t page) {
   std::string row(collection);
   append_page_number(row, page);
   return row;
@@ -223,9 +223,9 @@ inline std::string page_row(std::string_view collection, std::uint64_t page) {
 
 // Adds the rows of a subtree to `found`, children first. Skips missing pages, which an earlier
 // sweep has removed.
-inline Lookup sweep_page(const OrderedMap& map, std::string_view collection, std::uint64_t number,
-                         std::size_t max_rows, SweepResult& found) {
-  const std::string row = page_row(collection, number);
+inline Lookup collect_subtree_rows(const OrderedMap& map, std::string_view collection,
+                                   std::uint64_t number, std::size_t max_rows, GarbageRows& found) {
+  const std::string row = page_row_key(collection, number);
   std::string bytes;
   const Lookup lookup = map.get(row, bytes);
   if (lookup != Lookup::kFound) return lookup == Lookup::kAbsent ? Lookup::kFound : lookup;
@@ -234,10 +234,10 @@ inline Lookup sweep_page(const OrderedMap& map, std::string_view collection, std
   for (const Entry& entry : page.entries) {
     if (found.rows.size() >= max_rows) return Lookup::kFound;
     if (page.is_leaf()) {
-      if (entry.row != 0) found.rows.push_back(page_row(collection, entry.row));
+      if (entry.row != 0) found.rows.push_back(page_row_key(collection, entry.row));
       continue;
     }
-    const Lookup below = sweep_page(map, collection, entry.row, max_rows, found);
+    const Lookup below = collect_subtree_rows(map, collection, entry.row, max_rows, found);
     if (below != Lookup::kFound) return below;
   }
   if (found.rows.size() < max_rows) found.rows.push_back(row);
@@ -246,13 +246,14 @@ inline Lookup sweep_page(const OrderedMap& map, std::string_view collection, std
 
 }  // namespace garbage_detail
 
-inline Lookup sweep(const OrderedMap& map, std::string_view garbage_row, std::size_t max_rows,
-                    SweepResult& found, std::string_view swept_until) {
+inline Lookup find_garbage_rows(const OrderedMap& map, std::string_view garbage_row,
+                                std::size_t max_rows, GarbageRows& found,
+                                std::string_view swept_until) {
   found = {};
-  std::string collection(garbage_row.substr(0, kCollectionKeyBytes));
-  if (collection.size() < kCollectionKeyBytes) return Lookup::kFailed;
+  std::string collection(garbage_row.substr(0, kRowKeyPrefixBytes));
+  if (collection.size() < kRowKeyPrefixBytes) return Lookup::kFailed;
   collection.front() = kPagePrefix;
-  const std::string_view page = garbage_row.substr(kCollectionKeyBytes);
+  const std::string_view page = garbage_row.substr(kRowKeyPrefixBytes);
   Lookup lookup = Lookup::kFound;
   if (page.empty()) {
     const std::string end = collection + std::string(9, '\xff');  // sorts after every page key
@@ -263,7 +264,7 @@ inline Lookup sweep(const OrderedMap& map, std::string_view garbage_row, std::si
     });
   } else {
     const std::uint64_t number = read_big_endian(page);
-    lookup = garbage_detail::sweep_page(map, collection, number, max_rows, found);
+    lookup = garbage_detail::collect_subtree_rows(map, collection, number, max_rows, found);
   }
   if (lookup != Lookup::kFound || found.rows.size() >= max_rows) return lookup;
   found.rows.emplace_back(garbage_row);

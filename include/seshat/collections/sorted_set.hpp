@@ -30,27 +30,28 @@
 namespace seshat::collections {
 
 // Returns an element's key: the score as 8 bytes that sort in numeric order, then the member.
-[[nodiscard]] inline std::string score_key(double score, std::string_view member) {
-  constexpr std::uint64_t kSign = 1ULL << 63;
+[[nodiscard]] inline std::string score_member_key(double score, std::string_view member) {
+  constexpr std::uint64_t kSignBit = 1ULL << 63;
   const std::uint64_t bits = std::bit_cast<std::uint64_t>(score == 0 ? 0.0 : score);
   std::string key;
   key.reserve(kScoreBytes + member.size());
-  append_big_endian(key, (bits & kSign) != 0 ? ~bits : bits | kSign, kScoreBytes);
+  append_big_endian(key, (bits & kSignBit) != 0 ? ~bits : bits | kSignBit, kScoreBytes);
   key += member;
   return key;
 }
 // Decodes the score at the start of `bytes` from its order-preserving encoding.
 [[nodiscard]] inline double score_of(std::string_view bytes) {
-  constexpr std::uint64_t kSign = 1ULL << 63;
+  constexpr std::uint64_t kSignBit = 1ULL << 63;
   const std::uint64_t bits = read_big_endian(bytes.substr(0, kScoreBytes));
-  return std::bit_cast<double>((bits & kSign) != 0 ? bits ^ kSign : ~bits);
+  return std::bit_cast<double>((bits & kSignBit) != 0 ? bits ^ kSignBit : ~bits);
 }
 
 class SortedSet {
  public:
-  SortedSet(const OrderedMap& map, std::string_view data) : elements_(map, data, Order::kScore) {}
-  SortedSet(Batch& batch, std::string_view data, Collection::NewId new_id)
-      : elements_(batch, data, Order::kScore, std::move(new_id)) {}
+  SortedSet(const OrderedMap& map, std::string_view data)
+      : elements_(map, data, ElementOrder::kScore) {}
+  SortedSet(Batch& batch, std::string_view data, Collection::IdAllocator new_id)
+      : elements_(batch, data, ElementOrder::kScore, std::move(new_id)) {}
 
   // Returns the underlying collection. member_of() and score_of() decode its elements.
   [[nodiscard]] Collection& collection() { return elements_; }
@@ -70,10 +71,10 @@ class SortedSet {
     double score;
   };
   // Returns a member's rank and score. In a large set, it costs one more search than score().
-  [[nodiscard]] std::optional<RankAndScore> rank(std::string_view member);
+  [[nodiscard]] std::optional<RankAndScore> rank_and_score(std::string_view member);
   // Returns how many members come before this score, or before this score and member.
   [[nodiscard]] std::uint64_t count_below(double score, std::string_view member = {}) {
-    return elements_.find(score_key(score, member)).rank;
+    return elements_.find(score_member_key(score, member)).rank;
   }
   // Returns how many members have this score or a lower one.
   [[nodiscard]] std::uint64_t count_up_to(double score) {
@@ -108,8 +109,9 @@ class SortedSet {
   bool erase(std::string_view member) {
     const auto before = score(member);
     if (!before) return false;
-    elements_.erase(score_key(*before, member));
-    if (Tree* members = elements_.members()) members->erase(Collection::hash_prefixed_key(member));
+    elements_.erase(score_member_key(*before, member));
+    if (Tree* members = elements_.member_tree())
+      members->erase(Collection::hash_prefixed_key(member));
     return true;
   }
   // Erases `count` members from rank `first` on. It costs O(log n) for each erased member, or for
@@ -127,12 +129,12 @@ class SortedSet {
   std::uint64_t unindex_members(std::uint64_t first, std::uint64_t count);
   std::uint64_t index_members(std::uint64_t first, std::uint64_t count);
   // Inserts members into the member-to-score tree. Each pair is (hashed member, encoded score).
-  void put_members(std::vector<std::pair<std::string, std::string>> by_name) {
+  void put_in_member_tree(std::vector<std::pair<std::string, std::string>> by_name) {
     std::ranges::sort(by_name);
     std::vector<Element> elements;
     elements.reserve(by_name.size());
     for (const auto& [name, score] : by_name) elements.push_back({name, score});
-    elements_.members()->put_all(elements);
+    elements_.member_tree()->put_all(elements);
   }
 
   Collection elements_;
@@ -145,18 +147,18 @@ class SortedSet {
 // =================================================================================================
 
 inline std::optional<double> SortedSet::score(std::string_view member) {
-  if (Tree* members = elements_.members()) {
+  if (Tree* members = elements_.member_tree()) {
     if (!members->find(Collection::hash_prefixed_key(member)).found) return std::nullopt;
     const std::string_view value = members->value();
     if (value.size() < kScoreBytes) return std::nullopt;  // a row could not be read
     return collections::score_of(value);
   }
-  const auto ranked = rank(member);
+  const auto ranked = rank_and_score(member);
   return ranked ? std::optional(ranked->score) : std::nullopt;
 }
 
-inline std::optional<SortedSet::RankAndScore> SortedSet::rank(std::string_view member) {
-  if (elements_.members() != nullptr) {
+inline std::optional<SortedSet::RankAndScore> SortedSet::rank_and_score(std::string_view member) {
+  if (elements_.member_tree() != nullptr) {
     const auto score = this->score(member);
     if (!score) return std::nullopt;
     return RankAndScore{count_below(*score, member), *score};
@@ -173,7 +175,7 @@ inline std::optional<SortedSet::RankAndScore> SortedSet::rank(std::string_view m
 
 template <class Visit>
 bool SortedSet::visit_unordered(Visit visit) {
-  Tree* members = elements_.members();
+  Tree* members = elements_.member_tree();
   if (members == nullptr) return this->visit(0, size(), Direction::kForward, visit);
   return members->visit(0, members->size(), Direction::kForward, [&](const Element& element) {
     if (element.key.size() < kHashBytes || element.value.size() < kScoreBytes) return false;
@@ -193,13 +195,13 @@ std::uint64_t SortedSet::scan(std::uint64_t cursor, std::uint64_t count, Visit v
 
 inline void SortedSet::put(std::string_view member, double score,
                            const std::optional<double>& before) {
-  if (before) elements_.erase(score_key(*before, member));
-  const bool has_member_tree = elements_.members() != nullptr;
-  elements_.put(score_key(score, member), {});
+  if (before) elements_.erase(score_member_key(*before, member));
+  const bool has_member_tree = elements_.member_tree() != nullptr;
+  elements_.put(score_member_key(score, member), {});
   // A packed set has no member tree. If put() has just converted the set to trees, the new member
   // tree already contains the member.
   if (!has_member_tree) return;
-  elements_.members()->put(Collection::hash_prefixed_key(member), score_key(score, {}));
+  elements_.member_tree()->put(Collection::hash_prefixed_key(member), score_member_key(score, {}));
 }
 
 inline void SortedSet::add_all(std::span<const ScoredMember> members) {
@@ -212,15 +214,15 @@ inline void SortedSet::add_all(std::span<const ScoredMember> members) {
   keys.reserve(members.size());
   by_name.reserve(members.size());
   for (const auto& [member, score] : members) {
-    keys.push_back(score_key(score, member));
-    by_name.emplace_back(Collection::hash_prefixed_key(member), score_key(score, {}));
+    keys.push_back(score_member_key(score, member));
+    by_name.emplace_back(Collection::hash_prefixed_key(member), score_member_key(score, {}));
   }
   std::ranges::sort(keys);
   std::vector<Element> elements;
   elements.reserve(keys.size());
   for (const std::string& key : keys) elements.push_back({key, {}});
   elements_.put_all(elements);
-  put_members(std::move(by_name));
+  put_in_member_tree(std::move(by_name));
 }
 
 inline std::uint64_t SortedSet::unindex_members(std::uint64_t first, std::uint64_t count) {
@@ -232,7 +234,7 @@ inline std::uint64_t SortedSet::unindex_members(std::uint64_t first, std::uint64
     return (size_bytes += member.size()) < max_batch_bytes_;
   });
   std::ranges::sort(erased_keys);
-  elements_.members()->erase_all(
+  elements_.member_tree()->erase_all(
       std::vector<std::string_view>(erased_keys.begin(), erased_keys.end()));
   return size_bytes < max_batch_bytes_ ? count : erased_keys.size();
 }
@@ -242,25 +244,25 @@ inline std::uint64_t SortedSet::index_members(std::uint64_t first, std::uint64_t
   std::uint64_t size_bytes = 0;
   std::vector<std::pair<std::string, std::string>> by_name;
   (void)visit(first, count, Direction::kForward, [&](std::string_view member, double score) {
-    by_name.emplace_back(Collection::hash_prefixed_key(member), score_key(score, {}));
+    by_name.emplace_back(Collection::hash_prefixed_key(member), score_member_key(score, {}));
     return (size_bytes += member.size()) < max_batch_bytes_;
   });
   if (size_bytes >= max_batch_bytes_) count = by_name.size();
-  put_members(std::move(by_name));
+  put_in_member_tree(std::move(by_name));
   return count;
 }
 
 inline void SortedSet::erase_range(std::uint64_t first, std::uint64_t count) {
   first = std::min(first, size());
   count = std::min(count, size() - first);
-  const bool has_member_tree = elements_.members() != nullptr && count > 0;
+  const bool has_member_tree = elements_.member_tree() != nullptr && count > 0;
   const bool erases_majority = count > size() - count;
   for (std::uint64_t done = 0; has_member_tree && !erases_majority && done < count;) {
     done += unindex_members(first + done, std::min(kMaxMembersPerBatch, count - done));
   }
   elements_.erase_range(first, count);
   if (!has_member_tree || !erases_majority) return;
-  elements_.members()->erase_range(0, elements_.members()->size());
+  elements_.member_tree()->erase_range(0, elements_.member_tree()->size());
   for (std::uint64_t done = 0; done < size();) {
     done += index_members(done, std::min(kMaxMembersPerBatch, size() - done));
   }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/collections/stream.hpp - Stream: entries in the order of their ids.
 //
-//   stream.append({1700000000000, 0}, fields)   stream.visit(stream.between(first, last), ...)
+//   stream.append({1700000000000, 0}, fields)   stream.visit(stream.range_between(first, last), ...)
 //
 // Entries and consumer groups share one collection. The first byte of a key says what an element
 // is; numbers in keys are big-endian, and numbers in values are varints:
@@ -11,7 +11,7 @@
 //                            bytes of each
 //
 // Entries come last, so that an append only touches the end of the tree, and leaves full pages
-// behind. What every command needs is stored in the row of the key (Collection::head()): the last
+// behind. What every command needs is stored in the row of the key (Collection::metadata()): the last
 // id, the highest id that was deleted, how many entries were ever added, how many there are, and
 // the next number for a group or a consumer.
 //
@@ -45,18 +45,18 @@ struct StreamId {
 
   friend auto operator<=>(const StreamId&, const StreamId&) = default;
 };
-inline constexpr StreamId kLastStreamId{std::numeric_limits<std::uint64_t>::max(),
-                                        std::numeric_limits<std::uint64_t>::max()};
+inline constexpr StreamId kMaxStreamId{std::numeric_limits<std::uint64_t>::max(),
+                                       std::numeric_limits<std::uint64_t>::max()};
 
-// next() and previous() return the id directly after or before `id`, or nullopt if there is none.
-[[nodiscard]] inline std::optional<StreamId> next(const StreamId& id) {
-  if (id == kLastStreamId) return std::nullopt;
-  if (id.sequence == kLastStreamId.sequence) return StreamId{id.time_ms + 1, 0};
+// next() and previous_stream_id() return the id directly after or before `id`, or nullopt if there is none.
+[[nodiscard]] inline std::optional<StreamId> next_stream_id(const StreamId& id) {
+  if (id == kMaxStreamId) return std::nullopt;
+  if (id.sequence == kMaxStreamId.sequence) return StreamId{id.time_ms + 1, 0};
   return StreamId{id.time_ms, id.sequence + 1};
 }
-[[nodiscard]] inline std::optional<StreamId> previous(const StreamId& id) {
+[[nodiscard]] inline std::optional<StreamId> previous_stream_id(const StreamId& id) {
   if (id == StreamId{}) return std::nullopt;
-  if (id.sequence == 0) return StreamId{id.time_ms - 1, kLastStreamId.sequence};
+  if (id.sequence == 0) return StreamId{id.time_ms - 1, kMaxStreamId.sequence};
   return StreamId{id.time_ms, id.sequence - 1};
 }
 [[nodiscard]] inline std::string text_of(const StreamId& id) {
@@ -64,15 +64,15 @@ inline constexpr StreamId kLastStreamId{std::numeric_limits<std::uint64_t>::max(
 }
 
 // A reader for the fields and values of a stream entry, which alternate.
-class Fields {
+class StreamEntryFields {
  public:
-  explicit Fields(std::string_view value)
-      : reader_(value), count_(std::min<std::uint64_t>(reader_.number(), value.size())) {}
+  explicit StreamEntryFields(std::string_view value)
+      : reader_(value), count_(std::min<std::uint64_t>(reader_.read_varint(), value.size())) {}
   [[nodiscard]] std::size_t count() const { return static_cast<std::size_t>(count_); }
   // Returns the next field or value as a view into the encoded entry, or an empty view at the end.
-  [[nodiscard]] std::string_view next() { return reader_.bytes(reader_.number()); }
+  [[nodiscard]] std::string_view next() { return reader_.read_bytes(reader_.read_varint()); }
   // Encodes the fields and values of a stream entry: their count, then each with its length.
-  [[nodiscard]] static std::string write(std::span<const std::string_view> fields);
+  [[nodiscard]] static std::string encode(std::span<const std::string_view> fields);
 
  private:
   ByteReader reader_;
@@ -86,50 +86,50 @@ class Stream {
   static constexpr std::uint64_t kTrimBlockEntries = 100;
 
   // The metadata of a stream, which is stored in the row of its Redis key.
-  struct Head {
-    StreamId last_id = {};     // the highest id ever added, unless XSETID has changed it
-    StreamId deleted_id = {};  // the highest id that XDEL has removed
-    std::uint64_t added = 0;   // number of entries ever added
+  struct Metadata {
+    StreamId last_id = {};            // the highest id ever added, unless XSETID has changed it
+    StreamId max_deleted_id = {};     // the highest id that XDEL has removed
+    std::uint64_t entries_added = 0;  // number of entries ever added
     std::uint64_t length = 0;
     std::uint32_t next_number = 1;  // id for the next consumer group or consumer that is created
 
-    friend bool operator==(const Head&, const Head&) = default;
+    friend bool operator==(const Metadata&, const Metadata&) = default;
   };
 
-  Stream(const OrderedMap& map, std::string_view data) : elements_(map, data, Order::kKey) {
-    read_head();
+  Stream(const OrderedMap& map, std::string_view data) : elements_(map, data, ElementOrder::kKey) {
+    decode_metadata();
   }
-  Stream(Batch& batch, std::string_view data, Collection::NewId new_id)
-      : elements_(batch, data, Order::kKey, std::move(new_id)) {
-    read_head();
+  Stream(Batch& batch, std::string_view data, Collection::IdAllocator new_id)
+      : elements_(batch, data, ElementOrder::kKey, std::move(new_id)) {
+    decode_metadata();
   }
 
   [[nodiscard]] Collection& collection() { return elements_; }
   [[nodiscard]] bool failed() const { return elements_.failed(); }
   // Returns the stream's metadata, such as its length and last id.
-  [[nodiscard]] Head& head() { return head_; }
+  [[nodiscard]] Metadata& metadata() { return metadata_; }
   // Returns whether the stream has changed in a way that should wake blocked readers.
-  [[nodiscard]] bool is_dirty() const { return is_dirty_; }
-  void set_dirty() { is_dirty_ = true; }
+  [[nodiscard]] bool should_wake_readers() const { return should_wake_readers_; }
+  void request_reader_wakeup() { should_wake_readers_ = true; }
   // Returns the encoded stream, to be stored as the value of its Redis key. Unlike other
   // collections, a stream is stored even if it is empty.
   [[nodiscard]] std::string encoded();
 
   // ---- Entries
-  [[nodiscard]] std::uint64_t length() const { return head_.length; }
-  // first_id() returns the id of the first entry, and last_entry_id() returns the id of the last.
+  [[nodiscard]] std::uint64_t length() const { return metadata_.length; }
+  // first_entry_id() returns the id of the first entry, and last_entry_id() returns the id of the last.
   // Both return 0-0 if the stream is empty.
-  [[nodiscard]] StreamId first_id() { return id_at(0); }
-  [[nodiscard]] StreamId last_entry_id() { return id_at(head_.length - 1); }
+  [[nodiscard]] StreamId first_entry_id() { return id_at(0); }
+  [[nodiscard]] StreamId last_entry_id() { return id_at(metadata_.length - 1); }
   // Returns the position of the first entry with this id or a higher one. The common cases, reading
   // from the beginning and reading only new entries, need no search.
   [[nodiscard]] std::uint64_t position_of(const StreamId& id) {
-    if (id == StreamId{} || head_.length == 0) return 0;
-    if (id > head_.last_id) return head_.length;
-    const std::uint64_t rank = elements_.find(key_of(id)).rank;
+    if (id == StreamId{} || metadata_.length == 0) return 0;
+    if (id > metadata_.last_id) return metadata_.length;
+    const std::uint64_t rank = elements_.find(entry_key(id)).rank;
     return rank - std::min(rank, group_element_count());
   }
-  [[nodiscard]] bool contains(const StreamId& id) { return elements_.find(key_of(id)).found; }
+  [[nodiscard]] bool contains(const StreamId& id) { return elements_.find(entry_key(id)).found; }
   // Returns an entry's encoded fields (see Fields), or nullopt if there is no such entry. The next
   // operation on this stream invalidates the returned view.
   [[nodiscard]] std::optional<std::string_view> fields_of(const StreamId& id) {
@@ -143,11 +143,11 @@ class Stream {
     std::uint64_t count = 0;
   };
   // Returns the range of entries with ids from `first` to `last`, inclusive.
-  [[nodiscard]] Range between(const StreamId& first, const StreamId& last) {
+  [[nodiscard]] Range range_between(const StreamId& first, const StreamId& last) {
     if (first > last) return {};
     const std::uint64_t from = position_of(first);
-    const std::optional<StreamId> after_last = next(last);
-    const std::uint64_t to = after_last ? position_of(*after_last) : head_.length;
+    const std::optional<StreamId> after_last = next_stream_id(last);
+    const std::uint64_t to = after_last ? position_of(*after_last) : metadata_.length;
     return {from, to - std::min(from, to)};
   }
   // Calls visit(id, fields) for each entry in `range`, until it returns false.
@@ -156,37 +156,37 @@ class Stream {
     return elements_.visit(group_element_count() + range.first, range.count, direction,
                            [&](const Element& element) {
                              if (!element.key.starts_with(kEntryKeyPrefix)) return false;
-                             return visit(read_id(element.key.substr(1)), element.value);
+                             return visit(decode_id(element.key.substr(1)), element.value);
                            });
   }
 
   // Appends an entry. Its id must be higher than the stream's last id.
   void append(const StreamId& id, std::span<const std::string_view> fields) {
-    elements_.insert_at(elements_.size(), key_of(id), Fields::write(fields));
-    head_.last_id = id;
-    ++head_.added;
-    ++head_.length;
-    is_dirty_ = true;
+    elements_.insert_at(elements_.size(), entry_key(id), StreamEntryFields::encode(fields));
+    metadata_.last_id = id;
+    ++metadata_.entries_added;
+    ++metadata_.length;
+    should_wake_readers_ = true;
   }
   bool erase(const StreamId& id) {
-    if (!elements_.erase(key_of(id))) return false;
-    --head_.length;
-    head_.deleted_id = std::max(head_.deleted_id, id);
+    if (!elements_.erase(entry_key(id))) return false;
+    --metadata_.length;
+    metadata_.max_deleted_id = std::max(metadata_.max_deleted_id, id);
     return true;
   }
-  void erase_first(std::uint64_t count) {
-    count = std::min(count, head_.length);
+  void erase_oldest(std::uint64_t count) {
+    count = std::min(count, metadata_.length);
     if (count == 0) return;
     elements_.erase_range(group_element_count(), count);
-    head_.length -= count;
+    metadata_.length -= count;
   }
 
   // ---- How far a reader has come
   // Returns whether XDEL has left a gap at or after `id`. Gaps before the first entry do not count.
   // With a gap, a consumer group's lag can't be computed from its entries-read counter.
-  [[nodiscard]] bool has_gap_from(const StreamId& id) {
-    return head_.length > 0 && head_.deleted_id != StreamId{} && id <= head_.deleted_id &&
-           first_id() <= head_.deleted_id;
+  [[nodiscard]] bool has_deletions_from(const StreamId& id) {
+    return metadata_.length > 0 && metadata_.max_deleted_id != StreamId{} &&
+           id <= metadata_.max_deleted_id && first_entry_id() <= metadata_.max_deleted_id;
   }
   // Returns how many entries were ever added with this id or a lower one, or nullopt if unknown.
   [[nodiscard]] std::optional<std::uint64_t> entries_added_up_to(const StreamId& id);
@@ -217,38 +217,38 @@ class Stream {
     append_big_endian(key, id.time_ms, 8);
     append_big_endian(key, id.sequence, 8);
   }
-  [[nodiscard]] static StreamId read_id(std::string_view bytes) {
+  [[nodiscard]] static StreamId decode_id(std::string_view bytes) {
     if (bytes.size() < kIdBytes) return {};
     return {read_big_endian(bytes.substr(0, 8)), read_big_endian(bytes.substr(8, 8))};
   }
 
  private:
-  // Decodes the stream's metadata, such as its last id and its length, into `head_`.
-  void read_head();
+  // Decodes the stream's metadata, such as its last id and its length, into `metadata_`.
+  void decode_metadata();
   [[nodiscard]] StreamId id_at(std::uint64_t position);
   // Returns how many elements of the collection hold consumer group data. These elements sort
   // before the stream's entries.
   [[nodiscard]] std::uint64_t group_element_count() const {
-    return elements_.size() - std::min(elements_.size(), head_.length);
+    return elements_.size() - std::min(elements_.size(), metadata_.length);
   }
   // Returns the key under which the entry `id` is stored. The result points into `key_buffer_`.
-  [[nodiscard]] std::string_view key_of(const StreamId& id) {
+  [[nodiscard]] std::string_view entry_key(const StreamId& id) {
     key_buffer_.assign(1, kEntryKeyPrefix);
     append_id(key_buffer_, id);
     return key_buffer_;
   }
 
   Collection elements_;
-  Head head_;
-  bool is_dirty_ = false;
-  std::string key_buffer_;  // buffer for key_of()
+  Metadata metadata_;
+  bool should_wake_readers_ = false;
+  std::string key_buffer_;  // buffer for entry_key()
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline std::string Fields::write(std::span<const std::string_view> fields) {
+inline std::string StreamEntryFields::encode(std::span<const std::string_view> fields) {
   std::size_t size = varint_bytes(fields.size());
   for (const std::string_view field : fields) size += varint_bytes(field.size()) + field.size();
   std::string value;
@@ -263,24 +263,25 @@ inline std::string Fields::write(std::span<const std::string_view> fields) {
 
 // ---- The head -----------------------------------------------------------------------------------
 
-inline void Stream::read_head() {
-  if (elements_.head().empty()) return;
-  ByteReader in(elements_.head());
-  head_.last_id = {in.number(), in.number()};
-  head_.deleted_id = {in.number(), in.number()};
-  head_.added = in.number();
-  head_.length = in.number();
-  head_.next_number = in.number32();
+inline void Stream::decode_metadata() {
+  if (elements_.metadata().empty()) return;
+  ByteReader in(elements_.metadata());
+  metadata_.last_id = {in.read_varint(), in.read_varint()};
+  metadata_.max_deleted_id = {in.read_varint(), in.read_varint()};
+  metadata_.entries_added = in.read_varint();
+  metadata_.length = in.read_varint();
+  metadata_.next_number = in.read_varint32();
 }
 
 inline std::string Stream::encoded() {
   std::string head;
   for (const std::uint64_t number :
-       {head_.last_id.time_ms, head_.last_id.sequence, head_.deleted_id.time_ms,
-        head_.deleted_id.sequence, head_.added, head_.length, std::uint64_t{head_.next_number}}) {
+       {metadata_.last_id.time_ms, metadata_.last_id.sequence, metadata_.max_deleted_id.time_ms,
+        metadata_.max_deleted_id.sequence, metadata_.entries_added, metadata_.length,
+        std::uint64_t{metadata_.next_number}}) {
     append_varint(head, number);
   }
-  elements_.set_head(std::move(head));
+  elements_.set_metadata(std::move(head));
   return elements_.encoded();
 }
 
@@ -289,7 +290,7 @@ inline std::string Stream::encoded() {
 // Returns the id of the entry at `position`, or 0-0 if `position` is out of range.
 inline StreamId Stream::id_at(std::uint64_t position) {
   StreamId found;
-  if (position >= head_.length) return found;
+  if (position >= metadata_.length) return found;
   visit({position, 1}, Direction::kForward, [&](const StreamId& id, std::string_view) {
     found = id;
     return false;
@@ -300,13 +301,14 @@ inline StreamId Stream::id_at(std::uint64_t position) {
 // Returns how many entries were ever added up to `id`, or nullopt if that is unknown. The results
 // match those of Redis. Redis stores the stream's first id, whereas this function looks it up.
 inline std::optional<std::uint64_t> Stream::entries_added_up_to(const StreamId& id) {
-  if (head_.added == 0) return 0;
-  if (head_.length == 0 && id <= head_.last_id) return head_.added;
-  if (id >= head_.last_id) return id == head_.last_id ? std::optional(head_.added) : std::nullopt;
-  const StreamId first = first_id();
-  const bool has_gap = head_.deleted_id != StreamId{} && head_.deleted_id >= first;
+  if (metadata_.entries_added == 0) return 0;
+  if (metadata_.length == 0 && id <= metadata_.last_id) return metadata_.entries_added;
+  if (id >= metadata_.last_id)
+    return id == metadata_.last_id ? std::optional(metadata_.entries_added) : std::nullopt;
+  const StreamId first = first_entry_id();
+  const bool has_gap = metadata_.max_deleted_id != StreamId{} && metadata_.max_deleted_id >= first;
   if (has_gap || id > first) return std::nullopt;
-  return head_.added - head_.length + (id == first ? 1 : 0);
+  return metadata_.entries_added - metadata_.length + (id == first ? 1 : 0);
 }
 
 }  // namespace seshat::collections

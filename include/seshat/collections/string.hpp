@@ -10,7 +10,7 @@
 //
 // So a change costs one page, and a bitmap with few bits set has few rows.
 //
-// Errors:  check problem() after the last call, and discard all results unless it is kFound.
+// Errors:  check read_status() after the last call, and discard all results unless it is kFound.
 // Threads: reads may run wherever their map allows it; changes, where entries are applied.
 #ifndef SESHAT_COLLECTIONS_STRING_HPP
 #define SESHAT_COLLECTIONS_STRING_HPP
@@ -39,17 +39,17 @@ class String {
   // must outlive this object. `new_id` allocates an id when the string is split into pages. Without
   // `new_id`, the string is never split.
   String(const OrderedMap& map, std::string_view data, bool is_paged,
-         Collection::NewId new_id = {});
+         Collection::IdAllocator new_id = {});
 
   // Returns why a page could not be read, or kFound if all reads have succeeded.
-  [[nodiscard]] Lookup problem() const { return read_status_; }
+  [[nodiscard]] Lookup read_status() const { return read_status_; }
   // Returns whether the string is stored as separate pages instead of in a single row.
   [[nodiscard]] bool is_paged() const { return header_.has_value(); }
   [[nodiscard]] std::uint64_t size() const {
     return header_ ? header_->root.count : unpaged_value().size();
   }
   // Returns the size of the pages that were read.
-  [[nodiscard]] std::uint64_t read_bytes() const { return read_bytes_; }
+  [[nodiscard]] std::uint64_t bytes_read() const { return bytes_read_; }
 
   // Returns `count` bytes from `offset` on, or fewer at the end of the string or after an error.
   // The next read or change of this string invalidates the returned view.
@@ -61,8 +61,8 @@ class String {
   }
 
   // Appends zeros until the string has at least this size.
-  void grow(std::uint64_t size_bytes) {
-    if (size_bytes > size()) prepare_change(size_bytes);
+  void zero_pad_to(std::uint64_t size_bytes) {
+    if (size_bytes > size()) mark_changed_and_resize(size_bytes);
   }
   // Overwrites the string with `bytes` from `offset` on, and extends the string if needed.
   void write(std::uint64_t offset, std::string_view bytes);
@@ -88,27 +88,27 @@ class String {
   }
   void read_page(std::uint64_t page, std::string& bytes);
   // Returns a page, and caches it because one BITFIELD command may use it thousands of times.
-  LoadedPage& load(std::uint64_t page) {
+  LoadedPage& load_page(std::uint64_t page) {
     const auto [at, is_new] = cached_pages_.try_emplace(page);
     if (is_new) read_page(page, at->second.bytes);
     return at->second;
   }
   // Marks the string as changed and extends it to `size_bytes`, which must be at least size().
   // Splits the string into pages if it has become large enough.
-  void prepare_change(std::uint64_t size_bytes);
+  void mark_changed_and_resize(std::uint64_t size_bytes);
 
   const OrderedMap& map_;
-  const Collection::NewId new_id_;
+  const Collection::IdAllocator allocate_id_;
   Lookup read_status_ = Lookup::kFound;
   // The next two fields are used while the string is stored in a single row.
   std::string_view stored_value_;
   std::optional<std::string> changed_value_;
   // The remaining fields are used while the string is split into pages.
-  std::optional<Header> header_;
+  std::optional<TreeHeader> header_;
   std::uint64_t stored_size_bytes_ = 0;  // size before any change; pages beyond it have no rows yet
   std::map<std::uint64_t, LoadedPage> cached_pages_;
   bool is_changed_ = false;
-  std::uint64_t read_bytes_ = 0;
+  std::uint64_t bytes_read_ = 0;
   std::string read_buffer_;
 };
 
@@ -117,10 +117,12 @@ class String {
 // =================================================================================================
 
 inline String::String(const OrderedMap& map, std::string_view data, bool is_paged,
-                      Collection::NewId new_id)
-    : map_(map), new_id_(std::move(new_id)), stored_value_(is_paged ? std::string_view() : data) {
+                      Collection::IdAllocator new_id)
+    : map_(map),
+      allocate_id_(std::move(new_id)),
+      stored_value_(is_paged ? std::string_view() : data) {
   if (!is_paged) return;
-  header_ = read_header(data);
+  header_ = decode_tree_header(data);
   if (!header_) read_status_ = Lookup::kFailed;
   stored_size_bytes_ = size();
 }
@@ -138,7 +140,7 @@ inline void String::read_page(std::uint64_t page, std::string& bytes) {
   if (lookup == Lookup::kFound && bytes.size() > kPageBytes) lookup = Lookup::kFailed;
   if (lookup != Lookup::kFound) bytes.clear();
   if (lookup != Lookup::kAbsent) read_status_ = lookup;
-  read_bytes_ += kPageBytes;
+  bytes_read_ += kPageBytes;
   if (!map_.count_work(kPageBytes - bytes.size())) read_status_ = Lookup::kNotInMemory;
 }
 
@@ -154,7 +156,7 @@ inline std::string_view String::read(std::uint64_t offset, std::uint64_t count) 
     const std::uint64_t first = (offset + read_buffer_.size()) % kPageBytes;
     const bool uses_cache = count <= kPageBytes || cached_pages_.contains(page);
     if (!uses_cache) read_page(page, uncached);
-    const std::string& bytes = uses_cache ? load(page).bytes : uncached;
+    const std::string& bytes = uses_cache ? load_page(page).bytes : uncached;
     const std::uint64_t end = std::min(count, read_buffer_.size() + kPageBytes - first);
     if (first < bytes.size()) read_buffer_.append(bytes, first, end - read_buffer_.size());
     read_buffer_.resize(end, '\0');
@@ -162,15 +164,15 @@ inline std::string_view String::read(std::uint64_t offset, std::uint64_t count) 
   return read_buffer_;
 }
 
-inline void String::prepare_change(std::uint64_t size_bytes) {
+inline void String::mark_changed_and_resize(std::uint64_t size_bytes) {
   is_changed_ = true;
-  if (!header_ && new_id_ && size_bytes > kMaxUnpagedBytes) {
+  if (!header_ && allocate_id_ && size_bytes > kMaxUnpagedBytes) {
     for (std::uint64_t offset = 0; offset < size(); offset += kPageBytes) {
       const std::string_view bytes = unpaged_value().substr(offset, kPageBytes);
       if (bytes.find_first_not_of('\0') != bytes.npos)
         cached_pages_[offset / kPageBytes] = {std::string(bytes), true};
     }
-    header_.emplace().id = new_id_();
+    header_.emplace().id = allocate_id_();
   }
   if (header_) {
     header_->root.count = size_bytes;
@@ -181,13 +183,13 @@ inline void String::prepare_change(std::uint64_t size_bytes) {
 }
 
 inline void String::write(std::uint64_t offset, std::string_view bytes) {
-  prepare_change(std::max(size(), offset + bytes.size()));
+  mark_changed_and_resize(std::max(size(), offset + bytes.size()));
   if (!header_) return (void)changed_value_->replace(offset, bytes.size(), bytes);
   while (!bytes.empty() && read_status_ == Lookup::kFound) {
     const std::uint64_t first = offset % kPageBytes;
     const std::string_view part = bytes.substr(0, kPageBytes - first);
-    LoadedPage& page =
-        part.size() == kPageBytes ? cached_pages_[offset / kPageBytes] : load(offset / kPageBytes);
+    LoadedPage& page = part.size() == kPageBytes ? cached_pages_[offset / kPageBytes]
+                                                 : load_page(offset / kPageBytes);
     if (page.bytes.size() < first) page.bytes.resize(first, '\0');
     page.bytes.replace(first, part.size(), part);
     page.is_changed = true;
@@ -197,12 +199,12 @@ inline void String::write(std::uint64_t offset, std::string_view bytes) {
 }
 
 inline std::string String::save(Batch& batch) {
-  prepare_change(size());
+  mark_changed_and_resize(size());
   if (!header_) return *std::move(changed_value_);
   for (const auto& [number, page] : cached_pages_) {
     if (page.is_changed) batch.put(page_key(kPagePrefix, header_->id, number), page.bytes);
   }
-  return write_header(*header_, Order::kPosition);
+  return encode_tree_header(*header_, ElementOrder::kPosition);
 }
 
 inline std::string String::copy_to(Batch& batch, const CollectionId& id) {
@@ -212,7 +214,7 @@ inline std::string String::copy_to(Batch& batch, const CollectionId& id) {
     read_page(page, bytes);
     if (!bytes.empty()) batch.put(page_key(kPagePrefix, id, page), bytes);
   }
-  return write_header({id, {}, {0, size()}, {}}, Order::kPosition);
+  return encode_tree_header({id, {}, {0, size()}, {}}, ElementOrder::kPosition);
 }
 
 }  // namespace seshat::collections

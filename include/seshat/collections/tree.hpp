@@ -59,13 +59,13 @@ class Tree {
   [[nodiscard]] std::uint64_t size() const { return root_.count; }
 
   // The result of searching the tree for a key.
-  struct Position {
+  struct SearchResult {
     std::uint64_t rank = 0;  // rank of the first element whose key is not less than the search key
     bool found = false;      // whether an element has exactly the search key
   };
   // Looks up a key. value() then returns a view of its value, valid until the tree is used again.
-  [[nodiscard]] Position find(std::string_view key);
-  [[nodiscard]] std::string_view value() { return element().value; }
+  [[nodiscard]] SearchResult find(std::string_view key);
+  [[nodiscard]] std::string_view value() { return found_element().value; }
 
   // Calls visit(element) for `count` elements from rank `first` on, until it returns false.
   // kBackward visits the same elements in reverse order. Returns false if a row can't be read.
@@ -93,11 +93,11 @@ class Tree {
   static constexpr std::size_t kMinEntriesToSplit = 4;  // a smaller inner page is not split
 
   // One page on the search path from the root to a leaf.
-  struct Node {
-    std::uint64_t number = 0;
+  struct PathNode {
+    std::uint64_t page_number = 0;
     std::string bytes = {};
     Page page = {};
-    std::size_t at = 0;  // index of the entry in `page` that the search path goes through
+    std::size_t entry_index = 0;  // index of the entry in `page` that the search path goes through
     // Whether `bytes` is the current encoding of `page`. Only load_level() sets it to true.
     bool is_encoded = false;
   };
@@ -105,7 +105,7 @@ class Tree {
   // Buffers that a destroyed Tree leaves for the next Tree on the same thread. Each command creates
   // its own trees, so reuse saves allocations and the decoding of unchanged pages.
   struct Buffers {
-    std::vector<Node> path;
+    std::vector<PathNode> path;
     std::string encoded;
   };
   [[nodiscard]] static std::vector<Buffers>& spare_buffers() {
@@ -114,7 +114,7 @@ class Tree {
   }
 
   // Appends an empty node to path_ and returns it. The existing nodes do not move in memory.
-  Node& extend_path() {
+  PathNode& extend_path() {
     path_.reserve(kMaxLevels);
     return path_.emplace_back();
   }
@@ -122,13 +122,13 @@ class Tree {
   // path_. Returns false on failure.
   bool load_level(std::size_t level, std::uint64_t number);
   // Reads and decodes page `number` into `node`. Returns false on failure.
-  bool read(std::uint64_t number, Node& node);
-  bool decode_page(Node& node);
+  bool read_page(std::uint64_t number, PathNode& node);
+  bool decode_page(PathNode& node);
   // Encodes the node's page if necessary, and writes it to its row.
-  void write(Node& node);
+  void write_page(PathNode& node);
   // Compares the entry's key with `key`, like strcmp().
-  [[nodiscard]] int compare(const Entry& entry, std::string_view key);
-  // Finds `key` from the root, and sets path_, rank_ and is_found_. Returns false if a read fails.
+  [[nodiscard]] int compare_key(const Entry& entry, std::string_view key);
+  // Finds `key` from the root, and sets path_, path_rank_ and is_found_. Returns false if a read fails.
   bool descend_to_key(std::string_view key);
   void find_in_leaf(std::string_view key);
   // Searches like descend_to_key(), but reuses the leaf of a preceding find() if possible.
@@ -136,7 +136,7 @@ class Tree {
   bool descend_to_rank(std::uint64_t rank);
   // Returns the element that the last search found, or an empty element if it found none or a read
   // failed.
-  [[nodiscard]] Element element();
+  [[nodiscard]] Element found_element();
   // Returns the full key and value of `entry`. A large element is read from its overflow row and
   // assembled in `storage`.
   [[nodiscard]] Element load_element(const Entry& entry, std::string& storage);
@@ -152,7 +152,7 @@ class Tree {
   // Returns the key at which the next leaf begins, or nullopt if the path leads to the last leaf.
   [[nodiscard]] std::optional<std::string_view> next_leaf_key() const;
   // Returns whether the entry is known to have this value, without reading its overflow row.
-  [[nodiscard]] static bool has_value(const Entry& entry, std::string_view value) {
+  [[nodiscard]] static bool has_same_inline_value(const Entry& entry, std::string_view value) {
     return entry.value_bytes == value.size() && (value.empty() || entry.value == value);
   }
   // Each of these three functions processes the longest prefix of its input that fits the current
@@ -167,24 +167,24 @@ class Tree {
   // Writes the changed leaf at the end of path_, and updates its ancestors. Splits and merges pages
   // if needed. `added` is the change in the number of elements.
   void rebalance(std::int64_t added, bool check_all = false);
-  static void set_child_count(Node& parent, std::uint64_t count) {
-    Entry& child = parent.page.entries[parent.at];
+  static void set_child_count(PathNode& parent, std::uint64_t count) {
+    Entry& child = parent.page.entries[parent.entry_index];
     parent.is_encoded = parent.is_encoded && patch_child_count(child, count, parent.bytes);
     child.count = count;
   }
   void remove_empty_page(std::size_t level);
   // Splits the page path_[level] in two. `changed` is the position of the entry that made it grow.
-  void split(std::size_t level, std::size_t changed);
+  void split_page(std::size_t level, std::size_t changed);
   // Returns the position at which to split the page at `level` of the search path.
   [[nodiscard]] std::size_t split_point(std::size_t level, std::size_t changed) const;
   // Returns the key that separates two neighboring entries after a page split.
-  [[nodiscard]] std::string_view separator(const Entry& left, const Entry& right);
-  bool merge(std::size_t level);
+  [[nodiscard]] std::string_view make_separator_key(const Entry& left, const Entry& right);
+  bool try_merge_with_sibling(std::size_t level);
   void collapse_root();
   // Removes `count` elements, starting at rank `first`, from the subtree of page `number`.
-  bool erase_below(std::uint64_t number, std::uint64_t first, std::uint64_t count);
+  bool erase_in_subtree(std::uint64_t number, std::uint64_t first, std::uint64_t count);
   // Frees the overflow rows or subtrees of entries that were removed from a page.
-  void drop(std::uint8_t level, std::vector<Entry> children);
+  void free_removed_entries(std::uint8_t level, std::vector<Entry> children);
 
   template <class Visit>
   bool visit_entry(const Entry& entry, Visit& visit, std::string& storage);
@@ -194,9 +194,9 @@ class Tree {
 
   PageRows& rows_;
   TreeRoot& root_;
-  std::vector<Node> path_;  // root-to-leaf path; reallocating it invalidates views of its pages
+  std::vector<PathNode> path_;  // root-to-leaf path; reallocating it invalidates views of its pages
   // The position in the tree, counted in elements, that path_ points at.
-  std::uint64_t rank_ = 0;
+  std::uint64_t path_rank_ = 0;
   // Whether the last search has found its key.
   bool is_found_ = false;
   bool is_path_from_last_find_ = false;        // whether path_ is still that of the last find()
@@ -221,23 +221,26 @@ inline Tree::Tree(PageRows& rows, TreeRoot& root) : rows_(rows), root_(root) {
 }
 
 inline Tree::~Tree() {
-  constexpr std::size_t kMaxSpares = 2;                         // a sorted set has two trees
-  constexpr std::size_t kMaxKeptBytes = 16 * kSplitAboveBytes;  // limit of buffers kept for reuse
+  constexpr std::size_t kMaxSpareBuffers = 2;  // a sorted set has two trees
+  constexpr std::size_t kMaxSpareBufferBytes =
+      16 * kSplitAboveBytes;  // limit of buffers kept for reuse
   std::size_t size_bytes = page_buffer_.capacity();
-  for (const Node& node : path_) size_bytes += node.bytes.capacity();
-  if (rows_.failed() || size_bytes > kMaxKeptBytes || spare_buffers().size() == kMaxSpares) return;
+  for (const PathNode& node : path_) size_bytes += node.bytes.capacity();
+  if (rows_.failed() || size_bytes > kMaxSpareBufferBytes ||
+      spare_buffers().size() == kMaxSpareBuffers)
+    return;
   spare_buffers().push_back({std::move(path_), std::move(page_buffer_)});
 }
 
 // ---- Finding ------------------------------------------------------------------------------------
 
-inline bool Tree::read(std::uint64_t number, Node& node) {
-  node.number = number;
+inline bool Tree::read_page(std::uint64_t number, PathNode& node) {
+  node.page_number = number;
   node.is_encoded = false;
   return rows_.read(number, node.bytes) && decode_page(node);
 }
 
-inline bool Tree::decode_page(Node& node) {
+inline bool Tree::decode_page(PathNode& node) {
   if (!node.is_encoded && (!decode(node.bytes, node.page) || node.page.entries.empty()))
     return rows_.fail();
   return rows_.count_work(node.page.entries.size() * kDecodeCostBytes);
@@ -249,8 +252,8 @@ inline bool Tree::load_level(std::size_t level, std::uint64_t number) {
   if (level == kMaxLevels) (void)rows_.fail();
   if (!rows_.read(number, page_buffer_)) return false;
   if (level == path_.size()) extend_path();
-  Node& node = path_[level];
-  node.number = number;
+  PathNode& node = path_[level];
+  node.page_number = number;
   node.is_encoded = node.is_encoded && node.bytes == page_buffer_;
   if (!node.is_encoded) node.bytes.swap(page_buffer_);
   node.is_encoded = decode_page(node);
@@ -258,12 +261,12 @@ inline bool Tree::load_level(std::size_t level, std::uint64_t number) {
   return node.is_encoded;
 }
 
-inline void Tree::write(Node& node) {
+inline void Tree::write_page(PathNode& node) {
   (void)rows_.count_work(node.page.entries.size() * kDecodeCostBytes);
-  if (node.is_encoded) return rows_.write(node.number, node.bytes);
+  if (node.is_encoded) return rows_.write(node.page_number, node.bytes);
   if (!node.page.is_leaf()) node.page.entries.front().key = {};
   encode(node.page, page_buffer_);
-  rows_.write(node.number, page_buffer_);
+  rows_.write(node.page_number, page_buffer_);
 }
 
 inline Element Tree::load_element(const Entry& entry, std::string& storage) {
@@ -281,7 +284,7 @@ inline Element Tree::load_element(const Entry& entry, std::string& storage) {
 }
 
 // Compares the entry's key with `key`, like strcmp(). Reads the overflow row only if needed.
-inline int Tree::compare(const Entry& entry, std::string_view key) {
+inline int Tree::compare_key(const Entry& entry, std::string_view key) {
   if (entry.key.size() == entry.key_bytes) return entry.key.compare(key);
   const int by_part = entry.key.compare(key.substr(0, entry.key.size()));
   return by_part != 0 ? by_part : load_element(entry, compare_buffer_).key.compare(key);
@@ -289,11 +292,11 @@ inline int Tree::compare(const Entry& entry, std::string_view key) {
 
 inline bool Tree::descend_to_key(std::string_view key) {
   if (root_.page == 0) path_.clear();
-  rank_ = 0;
+  path_rank_ = 0;
   is_found_ = is_path_from_last_find_ = false;
   for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
     if (!load_level(level, number)) return false;
-    Node& node = path_[level];
+    PathNode& node = path_[level];
     if (node.page.is_leaf()) {
       find_in_leaf(key);
       return !rows_.failed();
@@ -301,22 +304,23 @@ inline bool Tree::descend_to_key(std::string_view key) {
     const std::vector<Entry>& entries = node.page.entries;
     const auto after = std::partition_point(entries.begin() + 1, entries.end(),
                                             [&](const Entry& entry) { return entry.key <= key; });
-    node.at = static_cast<std::size_t>(after - entries.begin()) - 1;
-    for (std::size_t i = 0; i < node.at; ++i) rank_ += entries[i].count;
-    number = entries[node.at].row;
+    node.entry_index = static_cast<std::size_t>(after - entries.begin()) - 1;
+    for (std::size_t i = 0; i < node.entry_index; ++i) path_rank_ += entries[i].count;
+    number = entries[node.entry_index].row;
   }
   return path_.empty() || rows_.fail();
 }
 
-// Searches the current leaf for `key`, sets is_found_, and adds the position in the leaf to rank_.
+// Searches the current leaf for `key`, sets is_found_, and adds the position in the leaf to path_rank_.
 inline void Tree::find_in_leaf(std::string_view key) {
-  Node& leaf = path_.back();
+  PathNode& leaf = path_.back();
   const std::vector<Entry>& entries = leaf.page.entries;
-  const auto at = std::partition_point(entries.begin(), entries.end(),
-                                       [&](const Entry& entry) { return compare(entry, key) < 0; });
-  leaf.at = static_cast<std::size_t>(at - entries.begin());
-  rank_ += leaf.at;
-  is_found_ = at != entries.end() && compare(*at, key) == 0;
+  const auto at = std::partition_point(entries.begin(), entries.end(), [&](const Entry& entry) {
+    return compare_key(entry, key) < 0;
+  });
+  leaf.entry_index = static_cast<std::size_t>(at - entries.begin());
+  path_rank_ += leaf.entry_index;
+  is_found_ = at != entries.end() && compare_key(*at, key) == 0;
 }
 
 // Searches for `key`. It reuses the leaf of the preceding find() if possible, so ascending searches
@@ -324,10 +328,10 @@ inline void Tree::find_in_leaf(std::string_view key) {
 inline bool Tree::seek(std::string_view key) {
   if (!std::exchange(is_path_from_last_find_, false) || path_.empty()) return descend_to_key(key);
   const std::vector<Entry>& entries = path_.back().page.entries;
-  if (compare(entries.front(), key) > 0 || compare(entries.back(), key) < 0) {
+  if (compare_key(entries.front(), key) > 0 || compare_key(entries.back(), key) < 0) {
     return descend_to_key(key);
   }
-  rank_ -= path_.back().at;
+  path_rank_ -= path_.back().entry_index;
   find_in_leaf(key);
   return rows_.charge_for_searches();
 }
@@ -335,35 +339,37 @@ inline bool Tree::seek(std::string_view key) {
 // Points path_ at the element with this rank, or past the last element if `rank` is size().
 inline bool Tree::descend_to_rank(std::uint64_t rank) {
   if (root_.page == 0) path_.clear();
-  rank_ = rank;
+  path_rank_ = rank;
   is_found_ = is_path_from_last_find_ = false;
   for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
     if (!load_level(level, number)) return false;
-    Node& node = path_[level];
+    PathNode& node = path_[level];
     const std::vector<Entry>& entries = node.page.entries;
     if (node.page.is_leaf()) {
       if (rank > entries.size()) return rows_.fail();
-      node.at = static_cast<std::size_t>(rank);
-      is_found_ = node.at < entries.size();
+      node.entry_index = static_cast<std::size_t>(rank);
+      is_found_ = node.entry_index < entries.size();
       return true;
     }
-    for (node.at = 0; node.at + 1 < entries.size() && rank >= entries[node.at].count; ++node.at) {
-      rank -= entries[node.at].count;
+    for (node.entry_index = 0;
+         node.entry_index + 1 < entries.size() && rank >= entries[node.entry_index].count;
+         ++node.entry_index) {
+      rank -= entries[node.entry_index].count;
     }
-    number = entries[node.at].row;
+    number = entries[node.entry_index].row;
   }
   return path_.empty() || rows_.fail();
 }
 
-inline Tree::Position Tree::find(std::string_view key) {
+inline Tree::SearchResult Tree::find(std::string_view key) {
   is_path_from_last_find_ = seek(key);
-  return is_path_from_last_find_ ? Position{rank_, is_found_} : Position{};
+  return is_path_from_last_find_ ? SearchResult{path_rank_, is_found_} : SearchResult{};
 }
 
-inline Element Tree::element() {
+inline Element Tree::found_element() {
   if (!is_found_ || rows_.failed()) return {};
-  const Node& leaf = path_.back();
-  return load_element(leaf.page.entries[leaf.at], element_buffer_);
+  const PathNode& leaf = path_.back();
+  return load_element(leaf.page.entries[leaf.entry_index], element_buffer_);
 }
 
 template <class Visit>
@@ -384,15 +390,16 @@ bool Tree::visit_entry(const Entry& entry, Visit& visit, std::string& storage) {
 template <class Visit>
 bool Tree::visit_page(std::uint64_t number, std::uint64_t first, std::uint64_t count,
                       Direction direction, Visit& visit, std::size_t depth) {
-  Node node;
+  PathNode node;
   if (depth == kMaxLevels) return rows_.fail();
-  if (!read(number, node)) return false;
+  if (!read_page(number, node)) return false;
   const std::vector<Entry>& entries = node.page.entries;
   const bool is_leaf = node.page.is_leaf();
   if (is_leaf && !rows_.count_work(count * kVisitCostBytes)) return false;
   const bool forward = direction == Direction::kForward;
   const std::uint64_t end = first + count;
-  std::uint64_t before = forward ? 0 : node.page.count();  // elements to the left of `entry`
+  std::uint64_t before =
+      forward ? 0 : node.page.element_count();  // elements to the left of `entry`
   std::string storage;
   for (std::size_t i = 0; i < entries.size(); ++i) {
     const Entry& entry = entries[forward ? i : entries.size() - 1 - i];
@@ -417,10 +424,10 @@ inline Entry Tree::make_leaf_entry(std::string_view key, std::string_view value,
                                    std::uint64_t row) {
   if (key.size() + value.size() <= kMaxInlineBytes) {
     if (row != 0) rows_.erase(row);
-    return small_element(key, value);
+    return make_inline_entry(key, value);
   }
-  if (row == 0) row = rows_.allocate();
-  const std::string_view part = key.substr(0, kKeyPrefixBytes);
+  if (row == 0) row = rows_.allocate_page();
+  const std::string_view part = key.substr(0, kInlineKeyPrefixBytes);
   overflow_buffer_.assign(key.substr(part.size()));
   overflow_buffer_ += value;
   rows_.write(row, overflow_buffer_);
@@ -451,17 +458,18 @@ inline bool Tree::erase(std::string_view key) {
 inline void Tree::insert_at_path(std::string_view key, std::string_view value) {
   const Entry entry = make_leaf_entry(key, value, 0);
   if (path_.empty()) {
-    Node& leaf = extend_path();
-    leaf.number = root_.page = rows_.allocate();
+    PathNode& leaf = extend_path();
+    leaf.page_number = root_.page = rows_.allocate_page();
   }
-  Node& leaf = path_.back();
-  leaf.page.entries.insert(leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.at), entry);
+  PathNode& leaf = path_.back();
+  leaf.page.entries.insert(
+      leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index), entry);
   rebalance(1);
 }
 
 inline void Tree::replace_at_path(std::string_view value) {
-  Node& leaf = path_.back();
-  Entry& entry = leaf.page.entries[leaf.at];
+  PathNode& leaf = path_.back();
+  Entry& entry = leaf.page.entries[leaf.entry_index];
   const std::string_view key = load_element(entry, replace_buffer_).key;
   if (rows_.failed()) return;
   entry = make_leaf_entry(key, value, entry.row);
@@ -469,8 +477,8 @@ inline void Tree::replace_at_path(std::string_view value) {
 }
 
 inline void Tree::erase_at_path() {
-  Node& leaf = path_.back();
-  const auto at = leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.at);
+  PathNode& leaf = path_.back();
+  const auto at = leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index);
   if (at->row != 0) rows_.erase(at->row);
   leaf.page.entries.erase(at);
   rebalance(-1);
@@ -481,7 +489,8 @@ inline void Tree::erase_at_path() {
 inline std::optional<std::string_view> Tree::next_leaf_key() const {
   for (std::size_t level = path_.size() - 1; level-- > 0;) {
     const std::vector<Entry>& children = path_[level].page.entries;
-    if (path_[level].at + 1 < children.size()) return children[path_[level].at + 1].key;
+    if (path_[level].entry_index + 1 < children.size())
+      return children[path_[level].entry_index + 1].key;
   }
   return std::nullopt;
 }
@@ -501,7 +510,7 @@ inline std::uint64_t Tree::put_all(std::span<const Element> elements) {
 }
 
 inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
-  Node& leaf = path_.back();
+  PathNode& leaf = path_.back();
   std::vector<Entry>& entries = leaf.page.entries;
   const std::optional<std::string_view> end = next_leaf_key();
   std::size_t size = leaf.page.size_bytes();
@@ -510,18 +519,19 @@ inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
   bool is_changed = false;
   for (const auto& [key, value] : elements) {
     if (done > 0 && (size > kSplitAboveBytes || (end && key >= *end))) break;
-    while (leaf.at < entries.size() && compare(entries[leaf.at], key) < 0) ++leaf.at;
-    if (leaf.at < entries.size() && compare(entries[leaf.at], key) == 0) {
+    while (leaf.entry_index < entries.size() && compare_key(entries[leaf.entry_index], key) < 0)
+      ++leaf.entry_index;
+    if (leaf.entry_index < entries.size() && compare_key(entries[leaf.entry_index], key) == 0) {
       ++done;
-      if (has_value(entries[leaf.at], value)) continue;
-      size -= size_bytes(entries[leaf.at], true);
-      entries[leaf.at] = make_leaf_entry(key, value, entries[leaf.at].row);
-      size += size_bytes(entries[leaf.at], true);
+      if (has_same_inline_value(entries[leaf.entry_index], value)) continue;
+      size -= size_bytes(entries[leaf.entry_index], true);
+      entries[leaf.entry_index] = make_leaf_entry(key, value, entries[leaf.entry_index].row);
+      size += size_bytes(entries[leaf.entry_index], true);
       is_changed = true;
     } else {
-      entries.insert(entries.begin() + static_cast<std::ptrdiff_t>(leaf.at),
+      entries.insert(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index),
                      make_leaf_entry(key, value, 0));
-      size += size_bytes(entries[leaf.at], true);
+      size += size_bytes(entries[leaf.entry_index], true);
       ++done;
       ++added;
     }
@@ -546,7 +556,7 @@ inline void Tree::insert_all_at(std::uint64_t rank, std::span<const Element> ele
 
 // Inserts elements until the leaf is so large that it must be split.
 inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
-  Node& leaf = path_.back();
+  PathNode& leaf = path_.back();
   std::size_t size = leaf.page.size_bytes();
   std::vector<Entry> added;
   for (const auto& [key, value] : elements) {
@@ -555,9 +565,9 @@ inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
     size += size_bytes(added.back(), true);
   }
   std::vector<Entry>& entries = leaf.page.entries;
-  entries.insert(entries.begin() + static_cast<std::ptrdiff_t>(leaf.at), added.begin(),
+  entries.insert(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index), added.begin(),
                  added.end());
-  leaf.at += added.size() - 1;
+  leaf.entry_index += added.size() - 1;
   rebalance(static_cast<std::int64_t>(added.size()));
   return added.size();
 }
@@ -573,7 +583,7 @@ inline std::uint64_t Tree::erase_all(std::span<const std::string_view> keys) {
 
 inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
                                        std::uint64_t& erased) {
-  Node& leaf = path_.back();
+  PathNode& leaf = path_.back();
   std::vector<Entry>& entries = leaf.page.entries;
   const std::optional<std::string_view> end = next_leaf_key();
   std::size_t done = 0;
@@ -581,10 +591,12 @@ inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
   for (const std::string_view key : keys) {
     if (done > 0 && end && key >= *end) break;
     ++done;
-    while (leaf.at < entries.size() && compare(entries[leaf.at], key) < 0) ++leaf.at;
-    if (leaf.at == entries.size() || compare(entries[leaf.at], key) != 0) continue;
-    if (entries[leaf.at].row != 0) rows_.erase(entries[leaf.at].row);
-    entries.erase(entries.begin() + static_cast<std::ptrdiff_t>(leaf.at));
+    while (leaf.entry_index < entries.size() && compare_key(entries[leaf.entry_index], key) < 0)
+      ++leaf.entry_index;
+    if (leaf.entry_index == entries.size() || compare_key(entries[leaf.entry_index], key) != 0)
+      continue;
+    if (entries[leaf.entry_index].row != 0) rows_.erase(entries[leaf.entry_index].row);
+    entries.erase(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index));
     --added;
   }
   if (added != 0) rebalance(added);
@@ -597,26 +609,26 @@ inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
 inline void Tree::rebalance(std::int64_t added, bool check_all) {
   separators_.clear();
   root_.count += static_cast<std::uint64_t>(added);
-  std::size_t changed = path_.back().at;  // position of the added entry, if any
+  std::size_t changed = path_.back().entry_index;  // position of the added entry, if any
   for (std::size_t level = path_.size(); level-- > 0;) {
-    Node& node = path_[level];
+    PathNode& node = path_[level];
     if (check_all || node.page.is_leaf()) node.is_encoded = false;
     const std::size_t size = node.is_encoded ? node.bytes.size() : node.page.size_bytes();
     const std::size_t min_count = node.page.is_leaf() ? 2 : kMinEntriesToSplit;
     if (node.page.entries.empty()) {
       remove_empty_page(level);
     } else if (size > kSplitAboveBytes && node.page.entries.size() >= min_count) {
-      split(level, changed);
+      split_page(level, changed);
       if (level == 0) return;
-      changed = path_[level - 1].at + 1;
-    } else if (level > 0 && size < kMergeBelowBytes && merge(level)) {
-      changed = path_[level - 1].at;
+      changed = path_[level - 1].entry_index + 1;
+    } else if (level > 0 && size < kMergeBelowBytes && try_merge_with_sibling(level)) {
+      changed = path_[level - 1].entry_index;
     } else {
-      write(node);
+      write_page(node);
       if (level == 0) break;
-      set_child_count(path_[level - 1], node.page.count());
+      set_child_count(path_[level - 1], node.page.element_count());
       if (added == 0 && !check_all) return;
-      changed = path_[level - 1].at;
+      changed = path_[level - 1].entry_index;
       continue;
     }
     check_all = true;  // the parent page has changed
@@ -625,13 +637,14 @@ inline void Tree::rebalance(std::int64_t added, bool check_all) {
 }
 
 inline void Tree::remove_empty_page(std::size_t level) {
-  rows_.erase(path_[level].number);
+  rows_.erase(path_[level].page_number);
   if (level == 0) {
     root_.page = 0;
     return;
   }
-  Node& parent = path_[level - 1];
-  parent.page.entries.erase(parent.page.entries.begin() + static_cast<std::ptrdiff_t>(parent.at));
+  PathNode& parent = path_[level - 1];
+  parent.page.entries.erase(parent.page.entries.begin() +
+                            static_cast<std::ptrdiff_t>(parent.entry_index));
 }
 
 // Returns the position at which to split a page. If the page grows at either end of the tree, the
@@ -643,8 +656,8 @@ inline std::size_t Tree::split_point(std::size_t level, std::size_t changed) con
   bool is_first = changed == 0 && page.is_leaf();
   bool is_last = changed + 1 == size;
   for (std::size_t i = 0; i < level; ++i) {
-    is_first = is_first && path_[i].at == 0;
-    is_last = is_last && path_[i].at + 1 == path_[i].page.entries.size();
+    is_first = is_first && path_[i].entry_index == 0;
+    is_last = is_last && path_[i].entry_index + 1 == path_[i].page.entries.size();
   }
   if (is_last) return size - min_count;
   if (is_first) return min_count;
@@ -656,39 +669,40 @@ inline std::size_t Tree::split_point(std::size_t level, std::size_t changed) con
   return std::clamp(at, min_count, size - min_count);
 }
 
-inline void Tree::split(std::size_t level, std::size_t changed) {
-  Node& left = path_[level];
+inline void Tree::split_page(std::size_t level, std::size_t changed) {
+  PathNode& left = path_[level];
   left.is_encoded = false;
   std::vector<Entry>& entries = left.page.entries;
   const auto at = static_cast<std::ptrdiff_t>(split_point(level, changed));
-  Node right;
-  right.number = rows_.allocate();
+  PathNode right;
+  right.page_number = rows_.allocate_page();
   right.page.level = left.page.level;
   right.page.entries.assign(entries.begin() + at, entries.end());
   entries.erase(entries.begin() + at, entries.end());
-  const std::string_view between = left.page.is_leaf()
-                                       ? separator(entries.back(), right.page.entries.front())
-                                       : right.page.entries.front().key;
-  const Entry left_child{{}, {}, left.number, left.page.count()};
-  const Entry right_child{between, {}, right.number, right.page.count()};
-  write(left);
-  write(right);
+  const std::string_view between =
+      left.page.is_leaf() ? make_separator_key(entries.back(), right.page.entries.front())
+                          : right.page.entries.front().key;
+  const Entry left_child{{}, {}, left.page_number, left.page.element_count()};
+  const Entry right_child{between, {}, right.page_number, right.page.element_count()};
+  write_page(left);
+  write_page(right);
   if (level > 0) {
-    Node& parent = path_[level - 1];
-    parent.page.entries[parent.at].count = left_child.count;
+    PathNode& parent = path_[level - 1];
+    parent.page.entries[parent.entry_index].count = left_child.count;
     parent.page.entries.insert(
-        parent.page.entries.begin() + static_cast<std::ptrdiff_t>(parent.at) + 1, right_child);
+        parent.page.entries.begin() + static_cast<std::ptrdiff_t>(parent.entry_index) + 1,
+        right_child);
     return;
   }
-  Node root;
-  root.number = root_.page = rows_.allocate();
+  PathNode root;
+  root.page_number = root_.page = rows_.allocate_page();
   root.page.level = static_cast<std::uint8_t>(left.page.level + 1);
   root.page.entries = {left_child, right_child};
-  write(root);
+  write_page(root);
 }
 
 // Returns the shortest prefix of the right key that is greater than the left key.
-inline std::string_view Tree::separator(const Entry& left, const Entry& right) {
+inline std::string_view Tree::make_separator_key(const Entry& left, const Entry& right) {
   const std::string_view low = load_element(left, compare_buffer_).key;
   const std::string_view high = load_element(right, element_buffer_).key;
   const auto differ = std::mismatch(low.begin(), low.end(), high.begin(), high.end()).second;
@@ -698,43 +712,44 @@ inline std::string_view Tree::separator(const Entry& left, const Entry& right) {
 
 // Merges a small page with a sibling if both are small enough, and returns whether it did. To avoid
 // reading a large sibling, the sibling's size is first estimated from its element count.
-inline bool Tree::merge(std::size_t level) {
-  Node& node = path_[level];
-  Node& parent = path_[level - 1];
+inline bool Tree::try_merge_with_sibling(std::size_t level) {
+  PathNode& node = path_[level];
+  PathNode& parent = path_[level - 1];
   std::vector<Entry>& siblings = parent.page.entries;
   if (siblings.size() < 2) return false;
-  const bool is_last = parent.at + 1 == siblings.size();
-  const std::size_t at = is_last ? parent.at - 1 : parent.at;  // position of the left page
+  const bool is_last = parent.entry_index + 1 == siblings.size();
+  const std::size_t at =
+      is_last ? parent.entry_index - 1 : parent.entry_index;  // position of the left page
   const Entry& other = siblings[is_last ? at : at + 1];
   const std::size_t size = node.page.size_bytes();
-  const std::uint64_t room = (kMaxMergedBytes - size) * node.page.count();
+  const std::uint64_t room = (kMaxMergedBytes - size) * node.page.element_count();
   if (other.count > room / size) return false;
-  Node sibling;
-  if (!read(other.row, sibling) || sibling.page.level != node.page.level) return false;
+  PathNode sibling;
+  if (!read_page(other.row, sibling) || sibling.page.level != node.page.level) return false;
   if (size + sibling.page.size_bytes() + siblings[at + 1].key.size() > kMaxMergedBytes)
     return false;
   node.is_encoded = false;
-  Node& left = is_last ? sibling : node;
-  Node& right = is_last ? node : sibling;
+  PathNode& left = is_last ? sibling : node;
+  PathNode& right = is_last ? node : sibling;
   if (!right.page.is_leaf()) right.page.entries.front().key = siblings[at + 1].key;
   left.page.entries.insert(left.page.entries.end(), right.page.entries.begin(),
                            right.page.entries.end());
-  siblings[at].count = left.page.count();
-  write(left);
-  rows_.erase(right.number);
+  siblings[at].count = left.page.element_count();
+  write_page(left);
+  rows_.erase(right.page_number);
   siblings.erase(siblings.begin() + static_cast<std::ptrdiff_t>(at) + 1);
-  parent.at = at;
+  parent.entry_index = at;
   return true;
 }
 
 // Replaces the root with its child, as long as it has only one.
 inline void Tree::collapse_root() {
   if (root_.page == 0) return;
-  Node& root = path_.front();
+  PathNode& root = path_.front();
   while (!rows_.failed() && !root.page.is_leaf() && root.page.entries.size() == 1) {
     root_.page = root.page.entries.front().row;
-    rows_.erase(root.number);
-    if (!read(root_.page, root)) return;
+    rows_.erase(root.page_number);
+    if (!read_page(root_.page, root)) return;
   }
 }
 
@@ -749,11 +764,11 @@ inline void Tree::erase_range(std::uint64_t first, std::uint64_t count) {
     return;
   }
   if (count == root_.count) {
-    rows_.drop(root_.page);
+    rows_.mark_subtree_as_garbage(root_.page);
     root_ = {};
     return;
   }
-  if (!erase_below(root_.page, first, count)) return;
+  if (!erase_in_subtree(root_.page, first, count)) return;
   root_.count -= count;
   // Rebalance the pages on both sides of the erased range, which may be nearly empty now.
   if (first > 0 && descend_to_rank(first - 1)) rebalance(0, true);
@@ -761,9 +776,9 @@ inline void Tree::erase_range(std::uint64_t first, std::uint64_t count) {
 }
 
 // Removes a range of elements from the subtree of page `number`, which must not become empty.
-inline bool Tree::erase_below(std::uint64_t number, std::uint64_t first, std::uint64_t count) {
-  Node node;
-  if (!read(number, node)) return false;
+inline bool Tree::erase_in_subtree(std::uint64_t number, std::uint64_t first, std::uint64_t count) {
+  PathNode node;
+  if (!read_page(number, node)) return false;
   const std::uint64_t end = first + count;
   std::uint64_t before = 0;
   std::vector<Entry> kept;
@@ -772,7 +787,8 @@ inline bool Tree::erase_below(std::uint64_t number, std::uint64_t first, std::ui
     const std::uint64_t from = std::max(first, before);
     const std::uint64_t to = std::min(end, before + entry.count);
     const std::uint64_t removed = from < to ? to - from : 0;
-    if (removed > 0 && removed < entry.count && !erase_below(entry.row, from - before, removed)) {
+    if (removed > 0 && removed < entry.count &&
+        !erase_in_subtree(entry.row, from - before, removed)) {
       return false;
     }
     before += entry.count;
@@ -785,27 +801,27 @@ inline bool Tree::erase_below(std::uint64_t number, std::uint64_t first, std::ui
   }
   if (kept.empty()) return rows_.fail();
   node.page.entries = std::move(kept);
-  write(node);
-  drop(node.page.level, std::move(dropped));
+  write_page(node);
+  free_removed_entries(node.page.level, std::move(dropped));
   return !rows_.failed();
 }
 
 // Frees the overflow rows or subtrees of entries that were removed from a page. Several subtrees
 // get a new common parent, so that one garbage marker covers them all.
-inline void Tree::drop(std::uint8_t level, std::vector<Entry> children) {
+inline void Tree::free_removed_entries(std::uint8_t level, std::vector<Entry> children) {
   if (level == 0) {
     for (const Entry& element : children) {
       if (element.row != 0) rows_.erase(element.row);
     }
   } else if (children.size() == 1) {
-    rows_.drop(children.front().row);
+    rows_.mark_subtree_as_garbage(children.front().row);
   } else if (!children.empty()) {
-    Node garbage;
-    garbage.number = rows_.allocate();
+    PathNode garbage;
+    garbage.page_number = rows_.allocate_page();
     garbage.page.level = level;
     garbage.page.entries = std::move(children);
-    write(garbage);
-    rows_.drop(garbage.number);
+    write_page(garbage);
+    rows_.mark_subtree_as_garbage(garbage.page_number);
   }
 }
 

@@ -41,8 +41,8 @@ struct OutputLimits {
 [[nodiscard]] std::optional<std::uint64_t> parse_memory_size(std::string_view text);
 
 // Parses a size, or a percentage of `total_bytes` such as "5%".
-[[nodiscard]] std::optional<std::uint64_t> parse_memory_share(std::string_view text,
-                                                              std::uint64_t total_bytes);
+[[nodiscard]] std::optional<std::uint64_t> parse_size_or_percent(std::string_view text,
+                                                                 std::uint64_t total_bytes);
 
 // Parses a value of client-output-buffer-limit: one or more "CLASS HARD SOFT SECONDS". Client
 // classes that `text` does not name keep their limits from `before`.
@@ -50,7 +50,7 @@ struct OutputLimits {
                                                               OutputLimits before = {});
 
 // Formats the limits as Redis' CONFIG GET does, with sizes in bytes.
-[[nodiscard]] std::string show_output_limits(const OutputLimits& limits);
+[[nodiscard]] std::string format_output_limits(const OutputLimits& limits);
 
 // =================================================================================================
 // Bodies
@@ -58,7 +58,7 @@ struct OutputLimits {
 
 namespace client_limits_detail {
 
-inline std::string lower(std::string_view text) {
+inline std::string to_lowercase(std::string_view text) {
   std::string lowered(text);
   for (char& c : lowered) c = static_cast<char>(std::tolower(static_cast<unsigned char>(c)));
   return lowered;
@@ -84,15 +84,15 @@ inline std::optional<std::uint64_t> parse_memory_size(std::string_view text) {
       Unit{"", 1},          Unit{"b", 1},        Unit{"k", 1000},          Unit{"kb", 1 << 10},
       Unit{"m", 1'000'000}, Unit{"mb", 1 << 20}, Unit{"g", 1'000'000'000}, Unit{"gb", 1 << 30}};
   const auto number = client_limits_detail::take_number(text);
-  const std::string name = client_limits_detail::lower(text);
+  const std::string name = client_limits_detail::to_lowercase(text);
   const auto unit = std::ranges::find(kUnits, std::string_view(name), &Unit::name);
   if (!number || unit == kUnits.end()) return std::nullopt;
   if (*number > std::numeric_limits<std::int64_t>::max() / unit->bytes) return std::nullopt;
   return *number * unit->bytes;
 }
 
-inline std::optional<std::uint64_t> parse_memory_share(std::string_view text,
-                                                       std::uint64_t total_bytes) {
+inline std::optional<std::uint64_t> parse_size_or_percent(std::string_view text,
+                                                          std::uint64_t total_bytes) {
   if (!text.ends_with('%')) return parse_memory_size(text);
   const auto percent = client_limits_detail::take_number(text);
   if (!percent || text != "%" || *percent > 100) return std::nullopt;
@@ -125,7 +125,8 @@ inline std::optional<OutputLimits> parse_output_limits(std::string_view text, Ou
   OutputLimits limits = before;
   bool has_limit = false;
   for (;;) {
-    const std::string name = client_limits_detail::lower(client_limits_detail::take_word(text));
+    const std::string name =
+        client_limits_detail::to_lowercase(client_limits_detail::take_word(text));
     if (name.empty()) break;
     if (name != "normal" && name != "pubsub") return std::nullopt;
     const auto limit = client_limits_detail::take_output_limit(text);
@@ -136,7 +137,7 @@ inline std::optional<OutputLimits> parse_output_limits(std::string_view text, Ou
   return has_limit ? std::optional(limits) : std::nullopt;
 }
 
-inline std::string show_output_limits(const OutputLimits& limits) {
+inline std::string format_output_limits(const OutputLimits& limits) {
   const auto show = [](const OutputLimit& limit) {
     return std::to_string(limit.hard_bytes) + " " + std::to_string(limit.soft_bytes) + " " +
            std::to_string(limit.soft_secs);

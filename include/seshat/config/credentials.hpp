@@ -36,13 +36,14 @@ namespace seshat {
 
 // The TLS certificates and secrets that a node has loaded.
 struct Credentials {
-  std::shared_ptr<const tls::Context> clients;  // TLS context for Redis clients; null: no TLS
+  std::shared_ptr<const tls::Context>
+      client_tls_context;  // TLS context for Redis clients; null: no TLS
   // The TLS context for SQL clients, which does not ask for client certificates; null: no TLS.
   std::shared_ptr<const tls::Context> sql_tls_context;
   // A hash of the TLS files and options for clients. A reload uses it to detect changes.
   std::uint64_t client_tls_hash = 0;
   // The certificate, key and CA for HTTPS.
-  HttpsFiles http;
+  HttpsFiles https_files;
   PeerSecurity peers;
   // The Unix time at which the certificate for TLS between nodes expires; 0: no certificate.
   std::int64_t peer_cert_expires_at_secs = 0;
@@ -50,13 +51,13 @@ struct Credentials {
 
 // Everything that a node needs to start.
 struct Settings {
-  CommandLine line;  // the parsed configuration and its problems, including bad credentials
+  CommandLine command_line;  // the parsed configuration and its problems, including bad credentials
   Credentials credentials;
 };
 // Validates the file at `path`, and returns an error that says what is wrong with it.
 using CheckFile = std::function<Result<void>(const std::string& path)>;
 // Parses the configuration, and loads the credential files that it names. Errors are returned in
-// `Settings::line.problems`.
+// `Settings::command_line.problems`.
 [[nodiscard]] Settings load_settings(const Arguments& arguments, const Environment& environment,
                                      const CheckFile& check_acl_file = nullptr);
 using ReloadSettings = std::function<Settings()>;
@@ -70,7 +71,7 @@ namespace credentials_detail {
 class CredentialsLoader {
  public:
   explicit CredentialsLoader(Settings& settings)
-      : command_line_(settings.line),
+      : command_line_(settings.command_line),
         config_(command_line_.config),
         credentials_(settings.credentials) {}
 
@@ -79,9 +80,9 @@ class CredentialsLoader {
     if (config_.has_peer_tls()) load_peer_tls();
   }
   // Loads the certificates and the secret, and checks the peer port, data directory and ACL file.
-  void load(const CheckFile& check_acl_file) {
+  void load_and_validate(const CheckFile& check_acl_file) {
     load_certificates();
-    load_secret();
+    load_cluster_secrets();
     check_peer_port();
     check_data_dir();
     const std::string& acl_file = config_.client.acl_file;
@@ -98,11 +99,11 @@ class CredentialsLoader {
   void check_peer_port() {
     const auto port = split_address(config_.node.internal_addr);
     const bool is_protected =
-        config_.has_secret() || config_.has_peer_tls() || config_.cluster.private_network;
+        config_.has_cluster_secret() || config_.has_peer_tls() || config_.cluster.private_network;
     if (!port || is_loopback_host(port->host) || is_protected) return;
     (may_have_data() && !config_.sql.enabled ? command_line_.warnings : command_line_.problems)
-        .push_back(problem(
-            "node.internal_addr", config::show(config_.node.internal_addr),
+        .push_back(make_problem(
+            "node.internal_addr", config::format_value(config_.node.internal_addr),
             "anyone who can reach this port can read and write all data. Make a secret with "
             "`openssl rand -hex 32`, and set it as cluster.secret on every node, or set "
             "[peer_tls]. If only nodes can reach this port, set cluster.private_network = true"));
@@ -126,39 +127,44 @@ class CredentialsLoader {
   void load_client_tls() {
     const Config::Client& client = config_.client;
     if (!tls::kIsAvailable) {
-      command_line_.problems.push_back(problem("client.tls_port", std::to_string(client.tls_port),
-                                               std::string(tls::kNotAvailable)));
+      command_line_.problems.push_back(make_problem("client.tls_port",
+                                                    std::to_string(client.tls_port),
+                                                    std::string(tls::kNotAvailableMessage)));
       return;
     }
-    const tls::Files files = {{"client.tls_cert_file", client.tls_cert_file},
-                              {"client.tls_key_file", client.tls_key_file},
-                              {"client.tls_ca_file", client.tls_ca_file}};
+    const tls::PemFiles files = {{"client.tls_cert_file", client.tls_cert_file},
+                                 {"client.tls_key_file", client.tls_key_file},
+                                 {"client.tls_ca_file", client.tls_ca_file}};
     const auto context = std::make_shared<tls::Context>();
-    const auto verify = static_cast<tls::Verify>(client.tls_auth_clients);
-    if (!load_context(*context, files, verify)) return;
-    credentials_.clients = context;
+    const auto verify = static_cast<tls::PeerVerification>(client.tls_auth_clients);
+    if (!load_tls_context(*context, files, verify)) return;
+    credentials_.client_tls_context = context;
     if (config_.has_sql_tls()) load_sql_tls(files);
     std::uint64_t& hash = credentials_.client_tls_hash;
     hash = fnv1a(std::to_string(static_cast<int>(verify)));
-    for (const tls::File& file : {files.certificate, files.private_key, files.authority}) {
-      if (!file.path.empty()) hash = fnv1a(read_contents(file.key, file.path), hash);
+    for (const tls::PemFile& file : {files.certificate, files.private_key, files.ca_certificates}) {
+      if (!file.path.empty())
+        hash = fnv1a(read_credential_file(file.setting_name, file.path), hash);
     }
     if (!config_.admin.tls) return;
-    credentials_.http.certificate = read_contents(files.certificate.key, files.certificate.path);
-    credentials_.http.private_key = read_contents(files.private_key.key, files.private_key.path);
-    if (verify == tls::Verify::kYes) {
-      credentials_.http.authority = read_contents(files.authority.key, files.authority.path);
+    credentials_.https_files.certificate =
+        read_credential_file(files.certificate.setting_name, files.certificate.path);
+    credentials_.https_files.private_key =
+        read_credential_file(files.private_key.setting_name, files.private_key.path);
+    if (verify == tls::PeerVerification::kYes) {
+      credentials_.https_files.ca_certificate =
+          read_credential_file(files.ca_certificates.setting_name, files.ca_certificates.path);
     }
   }
 
   // Loads the TLS context for SQL clients. They log in with a password, so client.tls_auth_clients
   // does not apply to them.
-  void load_sql_tls(const tls::Files& files) {
+  void load_sql_tls(const tls::PemFiles& files) {
     const auto context = std::make_shared<tls::Context>();
-    if (const auto fault = context->load(files, tls::Role::kServer, tls::Verify::kNo)) {
-      return add_error(fault->key, fault->path, fault->what);
+    if (const auto fault = context->load(files, tls::Role::kServer, tls::PeerVerification::kNo)) {
+      return add_error(fault->setting_name, fault->path, fault->what);
     }
-    context->require_protocol("postgresql");
+    context->require_alpn_protocol("postgresql");
     credentials_.sql_tls_context = context;
   }
 
@@ -169,10 +175,10 @@ class CredentialsLoader {
     std::int64_t expires_at_secs = 0;
     if (tls::kIsAvailable) {
       tls::Context checked;
-      const tls::Files files = {{"peer_tls.cert_file", tls.cert_file},
-                                {"peer_tls.key_file", tls.key_file},
-                                {"peer_tls.ca_file", tls.ca_file}};
-      if (!load_context(checked, files, tls::Verify::kYes)) return;
+      const tls::PemFiles files = {{"peer_tls.cert_file", tls.cert_file},
+                                   {"peer_tls.key_file", tls.key_file},
+                                   {"peer_tls.ca_file", tls.ca_file}};
+      if (!load_tls_context(checked, files, tls::PeerVerification::kYes)) return;
       if (const auto why = checked.why_not_signed_by_authority()) {
         return add_error("peer_tls.cert_file", tls.cert_file,
                          "it was not signed by the authority in " + tls.ca_file + ": " + *why);
@@ -181,63 +187,65 @@ class CredentialsLoader {
     }
     credentials_.peer_cert_expires_at_secs = expires_at_secs;
     PeerSecurity& peers = credentials_.peers;
-    peers.certificate = read_contents("peer_tls.cert_file", tls.cert_file);
-    peers.private_key = read_contents("peer_tls.key_file", tls.key_file);
-    peers.authority = read_contents("peer_tls.ca_file", tls.ca_file);
+    peers.certificate = read_credential_file("peer_tls.cert_file", tls.cert_file);
+    peers.private_key = read_credential_file("peer_tls.key_file", tls.key_file);
+    peers.ca_certificate = read_credential_file("peer_tls.ca_file", tls.ca_file);
     peers.server_name = tls.server_name;
   }
 
   // Loads the cluster secrets from cluster.secret and from cluster.secret_file, which has one
   // secret per line. Invalid lines after the first only cause a warning, because release 1.0
   // ignores them.
-  void load_secret() {
+  void load_cluster_secrets() {
     std::vector<std::string>& secrets = credentials_.peers.secrets;
     if (!config_.cluster.secret.empty()) secrets = {config_.cluster.secret};
     const std::string& path = config_.cluster.secret_file;
     if (path.empty()) return;
     const std::string key = "cluster.secret_file";
     const std::size_t problems = command_line_.problems.size();
-    std::istringstream text(read_contents(key, path));
+    std::istringstream text(read_credential_file(key, path));
     if (command_line_.problems.size() > problems) return;
     std::string line;
     for (int number = 1; std::getline(text, line); ++number) {
       line.resize(std::min(line.find('\r'), line.size()));
-      const auto why = config::secret_error(line);
+      const auto why = config::secret_validation_error(line);
       if (why && number == 1) return add_error(key, path, "its first line " + *why);
       if (!why) {
         secrets.push_back(line);
       } else if (!line.empty()) {
         command_line_.warnings.push_back(
-            problem(key, config::show(path),
-                    "line " + std::to_string(number) + " is ignored: a secret " + *why));
+            make_problem(key, config::format_value(path),
+                         "line " + std::to_string(number) + " is ignored: a secret " + *why));
       }
     }
     warn_if_others_can_read(key, path);
   }
 
   // Returns a Problem for the setting `key`, with the file, variable or flag that set it.
-  [[nodiscard]] Problem problem(const std::string& key, std::string value, std::string what) const {
+  [[nodiscard]] Problem make_problem(const std::string& key, std::string value,
+                                     std::string what) const {
     const auto location = command_line_.locations.find(key);
     if (location == command_line_.locations.end())
       return {"", 0, key, std::move(value), std::move(what)};
     return {location->second.source, location->second.line, key, std::move(value), std::move(what)};
   }
   void add_error(const std::string& key, const std::string& path, std::string what) {
-    command_line_.problems.push_back(problem(key, config::show(path), std::move(what)));
+    command_line_.problems.push_back(
+        make_problem(key, config::format_value(path), std::move(what)));
   }
 
   // Loads `files` into `context`, and reports errors and warnings. Returns false after an error.
-  [[nodiscard]] bool load_context(tls::Context& context, const tls::Files& files,
-                                  tls::Verify verify) {
+  [[nodiscard]] bool load_tls_context(tls::Context& context, const tls::PemFiles& files,
+                                      tls::PeerVerification verify) {
     if (const auto fault = context.load(files, tls::Role::kServer, verify)) {
-      add_error(fault->key, fault->path, fault->what);
+      add_error(fault->setting_name, fault->path, fault->what);
       return false;
     }
     if (const auto warning = context.expiry_warning()) {
       command_line_.warnings.push_back(
-          problem(warning->key, config::show(warning->path), warning->what));
+          make_problem(warning->setting_name, config::format_value(warning->path), warning->what));
     }
-    warn_if_others_can_read(files.private_key.key, files.private_key.path);
+    warn_if_others_can_read(files.private_key.setting_name, files.private_key.path);
     return true;
   }
 
@@ -248,11 +256,12 @@ class CredentialsLoader {
         (permissions & std::filesystem::perms::others_read) == std::filesystem::perms::none) {
       return;
     }
-    command_line_.warnings.push_back(problem(
-        key, config::show(path), "can be read by every user of this machine; use chmod 600"));
+    command_line_.warnings.push_back(
+        make_problem(key, config::format_value(path),
+                     "can be read by every user of this machine; use chmod 600"));
   }
 
-  [[nodiscard]] std::string read_contents(const std::string& key, const std::string& path) {
+  [[nodiscard]] std::string read_credential_file(const std::string& key, const std::string& path) {
     errno = 0;
     std::ifstream stream(path, std::ios::binary);
     std::ostringstream text;
@@ -274,11 +283,11 @@ class CredentialsLoader {
 inline Settings load_settings(const Arguments& arguments, const Environment& environment,
                               const CheckFile& check_acl_file) {
   Settings settings{parse_command_line(arguments, environment), {}};
-  CommandLine& line = settings.line;
+  CommandLine& line = settings.command_line;
   const bool needs_credentials =
       line.action == CommandLine::Action::kRun || line.action == CommandLine::Action::kCheckConfig;
   if (!needs_credentials) return settings;
-  credentials_detail::CredentialsLoader(settings).load(check_acl_file);
+  credentials_detail::CredentialsLoader(settings).load_and_validate(check_acl_file);
   if (!line.problems.empty()) line.action = CommandLine::Action::kRefuse;
   return settings;
 }

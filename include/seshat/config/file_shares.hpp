@@ -26,39 +26,40 @@
 namespace seshat {
 
 // How many file descriptors each part of a node may use.
-struct FileShares {
+struct OpenFileBudget {
   // The number of open files that the store needs. With fewer, a large compaction or a snapshot may
   // fail.
-  static constexpr std::size_t kSafeStoreFiles = 128;
+  static constexpr std::size_t kRecommendedStoreFiles = 128;
 
   // The number of files that the RocksDB store may open.
   std::size_t store = 0;
-  std::size_t peers = 0;    // connections from and to other nodes
-  std::size_t http = 0;     // HTTP connections
-  std::size_t closing = 0;  // clients that were refused or have quit, but are still connected
-  std::size_t sql = 0;      // connections from SQL clients and to the PostgreSQL server
+  std::size_t peers = 0;  // connections from and to other nodes
+  std::size_t http = 0;   // HTTP connections
+  std::size_t closing_clients =
+      0;                // clients that were refused or have quit, but are still connected
+  std::size_t sql = 0;  // connections from SQL clients and to the PostgreSQL server
   // The file descriptors that remain for Redis client connections.
   std::size_t clients = 0;
 
   [[nodiscard]] std::size_t total_without_clients() const {
-    return store + peers + http + closing + sql;
+    return store + peers + http + closing_clients + sql;
   }
 };
 
 namespace file_shares_detail {
 
-inline constexpr FileShares kMaxFileShares{
-    .store = 1024, .peers = 256, .http = 256, .closing = 512};
+inline constexpr OpenFileBudget kMaxOpenFileBudget{
+    .store = 1024, .peers = 256, .http = 256, .closing_clients = 512};
 
 // Returns how many files the process itself needs: standard streams, listening sockets, and the
 // descriptors of event loops and gRPC.
-[[nodiscard]] inline std::size_t program_files(const Config& config) {
+[[nodiscard]] inline std::size_t base_descriptor_count(const Config& config) {
   return 16 + 4 * config.node.threads + (config.listens_for_peers() ? 10 : 0);
 }
 
 // Returns how many file descriptors to reserve for SQL. A SQL connection uses two descriptors, and
 // a third if it reads Redis keys.
-[[nodiscard]] inline std::size_t sql_files(const Config& config) {
+[[nodiscard]] inline std::size_t sql_descriptor_count(const Config& config) {
   return config.sql.enabled ? 4 * config.sql.max_connections + 256 : 0;
 }
 
@@ -66,19 +67,22 @@ inline constexpr FileShares kMaxFileShares{
 
 // Divides `limit` file descriptors among the parts of a node. Every part gets a small minimum, even
 // if the total then exceeds a very low `limit`.
-[[nodiscard]] inline FileShares file_shares(const Config& config,
-                                            std::size_t limit = open_file_limit()) {
-  using file_shares_detail::kMaxFileShares;
+[[nodiscard]] inline OpenFileBudget open_file_budget(const Config& config,
+                                                     std::size_t limit = open_file_limit()) {
+  using file_shares_detail::kMaxOpenFileBudget;
   constexpr std::size_t kMinShare = 4;
-  const std::size_t available = limit - std::min(limit, file_shares_detail::program_files(config));
-  FileShares shares;
-  const std::size_t min_store_files = std::min(FileShares::kSafeStoreFiles, available / 5 * 3 + 2);
-  shares.store = std::clamp(available / 8 * 3, min_store_files, kMaxFileShares.store);
+  const std::size_t available =
+      limit - std::min(limit, file_shares_detail::base_descriptor_count(config));
+  OpenFileBudget shares;
+  const std::size_t min_store_files =
+      std::min(OpenFileBudget::kRecommendedStoreFiles, available / 5 * 3 + 2);
+  shares.store = std::clamp(available / 8 * 3, min_store_files, kMaxOpenFileBudget.store);
   if (config.listens_for_peers())
-    shares.peers = std::clamp(available / 8, 3 * kMinShare, kMaxFileShares.peers);
-  shares.http = std::clamp(available / 16, kMinShare, kMaxFileShares.http);
-  shares.closing = std::clamp(available / 16, kMinShare, kMaxFileShares.closing);
-  shares.sql = std::min(file_shares_detail::sql_files(config), available / 4);
+    shares.peers = std::clamp(available / 8, 3 * kMinShare, kMaxOpenFileBudget.peers);
+  shares.http = std::clamp(available / 16, kMinShare, kMaxOpenFileBudget.http);
+  shares.closing_clients =
+      std::clamp(available / 16, kMinShare, kMaxOpenFileBudget.closing_clients);
+  shares.sql = std::min(file_shares_detail::sql_descriptor_count(config), available / 4);
   shares.clients =
       std::max(available - std::min(available, shares.total_without_clients()), kMinShare);
   return shares;
@@ -86,11 +90,12 @@ inline constexpr FileShares kMaxFileShares{
 
 // Raises the process's limit of open files to serve `clients` connections, as far as the system
 // allows. Returns how many of these clients fit.
-[[nodiscard]] inline std::size_t reserve_files(const Config& config, std::size_t clients) {
-  raise_file_limit(file_shares_detail::program_files(config) +
-                   file_shares_detail::sql_files(config) +
-                   file_shares_detail::kMaxFileShares.total_without_clients() + clients);
-  return std::min(clients, file_shares(config).clients);
+[[nodiscard]] inline std::size_t reserve_client_descriptors(const Config& config,
+                                                            std::size_t clients) {
+  raise_file_limit(file_shares_detail::base_descriptor_count(config) +
+                   file_shares_detail::sql_descriptor_count(config) +
+                   file_shares_detail::kMaxOpenFileBudget.total_without_clients() + clients);
+  return std::min(clients, open_file_budget(config).clients);
 }
 
 }  // namespace seshat

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/ignored_settings.hpp - settings of Redis that CONFIG SET accepts without effect.
 //
-//   CONFIG SET hz 100 timeout 60 ──> change() remembers hz, and leaves timeout to live_settings.hpp
+//   CONFIG SET hz 100 timeout 60 ──> handle_config_set() remembers hz, and leaves timeout to live_settings.hpp
 //
 // Deployment scripts set them to tune Redis: how it stores small values, writes its files and feeds
 // its replicas. Seshat does these things in other ways. Values are checked as in Redis 7.4, and
@@ -38,7 +38,7 @@ class IgnoredSettings {
   // Handles the arguments of CONFIG SET: stores the values of ignored settings, and appends all
   // other names and values to `others`. If a value is invalid, stores nothing and returns an error
   // text.
-  [[nodiscard]] std::optional<std::string> change(
+  [[nodiscard]] std::optional<std::string> handle_config_set(
       std::span<const std::string_view> names_and_values, std::vector<std::string_view>& others);
   // Appends the name and value of every ignored setting to `settings`, for CONFIG GET.
   void append_to(std::vector<std::pair<std::string, std::string>>& settings) const;
@@ -125,7 +125,7 @@ inline constexpr auto kSettings = std::to_array<Setting>({
 });
 
 // Returns the ignored setting with this name or alias, or null if there is none.
-inline const Setting* find(std::string_view name) {
+inline const Setting* find_ignored_setting(std::string_view name) {
   const auto* const found = std::ranges::find_if(kSettings, [&](const Setting& setting) {
     return equals_ignoring_case(setting.name, name) ||
            (!name.empty() && equals_ignoring_case(setting.old_name, name));
@@ -134,7 +134,7 @@ inline const Setting* find(std::string_view name) {
 }
 
 // Validates a numeric `value` and normalizes it for CONFIG GET. Returns an error text, or "".
-inline std::string check_number(const Setting& setting, std::string& value) {
+inline std::string check_and_normalize_number(const Setting& setting, std::string& value) {
   std::optional<std::int64_t> number = resp::parse_integer(value);
   if (setting.type == kMemory) {
     const std::optional<std::uint64_t> bytes = parse_memory_size(value);
@@ -149,8 +149,9 @@ inline std::string check_number(const Setting& setting, std::string& value) {
 }
 
 // Validates `value` and normalizes it for CONFIG GET. Returns an error text, or "".
-inline std::string check(const Setting& setting, std::string& value) {
-  if (setting.type == kInteger || setting.type == kMemory) return check_number(setting, value);
+inline std::string check_and_normalize_value(const Setting& setting, std::string& value) {
+  if (setting.type == kInteger || setting.type == kMemory)
+    return check_and_normalize_number(setting, value);
   if (setting.type == kText) return value.size() > kMaxTextBytes ? "argument is too long" : "";
   value = to_lower(value);
   if (setting.type == kYesOrNo) {
@@ -164,19 +165,20 @@ inline std::string check(const Setting& setting, std::string& value) {
 
 }  // namespace ignored_settings_detail
 
-inline std::optional<std::string> IgnoredSettings::change(
+inline std::optional<std::string> IgnoredSettings::handle_config_set(
     std::span<const std::string_view> names_and_values, std::vector<std::string_view>& others) {
   namespace detail = ignored_settings_detail;
   std::map<std::string_view, std::string> changed;
   for (std::size_t i = 0; i + 1 < names_and_values.size(); i += 2) {
     const std::string_view name = names_and_values[i];
-    const detail::Setting* const setting = detail::find(name);
+    const detail::Setting* const setting = detail::find_ignored_setting(name);
     if (setting == nullptr) {
       others.insert(others.end(), {name, names_and_values[i + 1]});
       continue;
     }
     const auto [at, is_new] = changed.emplace(setting->name, names_and_values[i + 1]);
-    const std::string why = is_new ? detail::check(*setting, at->second) : "duplicate parameter";
+    const std::string why =
+        is_new ? detail::check_and_normalize_value(*setting, at->second) : "duplicate parameter";
     if (!why.empty()) return config_set_error(name, why);
   }
   for (auto& [name, value] : changed) values_[name] = std::move(value);

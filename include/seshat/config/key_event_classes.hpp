@@ -80,7 +80,7 @@ inline constexpr KeyEventClasses kAllClasses =
 
 // Returns the letters for `classes`, in the order in which Redis shows them. Like Redis, it omits
 // "n" if it shows "A".
-[[nodiscard]] inline std::string show_key_event_classes(KeyEventClasses classes) {
+[[nodiscard]] inline std::string format_key_event_classes(KeyEventClasses classes) {
   std::string letters;
   if ((classes & key_event_detail::kAllClasses) == key_event_detail::kAllClasses) {
     letters = "A";

@@ -2,10 +2,10 @@
 // seshat/config/keys.hpp - every setting with its type, default and range.
 //
 //   Config           the values, grouped like the sections of seshat.toml, with their defaults
-//   config::kKeys    one row per setting: path, type, range, unit, flag, description; used for the
+//   config::kSettingDefinitions    one row per setting: path, type, range, unit, flag, description; used for the
 //                    TOML file, the environment, the flags, --help and the range checks
 //
-// To add a setting, add a field to Config, a row to kKeys, and a line to seshat.toml.example.
+// To add a setting, add a field to Config, a row to kSettingDefinitions, and a line to seshat.toml.example.
 //
 // Threads: a Config is a plain value, and does not change after the start.
 // See:     config/rules.hpp for rules between settings, config.hpp for reading them.
@@ -43,7 +43,7 @@ namespace seshat {
 // Returns the default of node.threads. One thread executes all commands, and it can rarely keep
 // more than three I/O threads busy. A machine with two cores gets one thread, because the storage
 // and network threads already use both cores (docs/concurrency.md).
-[[nodiscard]] inline std::uint64_t default_threads() {
+[[nodiscard]] inline std::uint64_t default_thread_count() {
   const unsigned cores = std::thread::hardware_concurrency();
   return cores <= 2 ? 1 : std::min(cores, 4U);
 }
@@ -54,19 +54,22 @@ struct Config {
   // A preset of default settings (config/profile.hpp).
   enum class Profile : std::uint8_t { kDefault, kApplications };
   enum class ReadMode : std::uint8_t { kLease, kReadIndex };
-  enum class Moved : std::uint8_t { kRedis, kLeaderId };  // format of MOVED replies
-  enum class Mode : std::uint8_t { kAuto, kCluster };     // kCluster: never report "standalone"
-  enum class OnFollower : std::uint8_t {
+  enum class MovedReplyFormat : std::uint8_t { kRedis, kLeaderId };  // format of MOVED replies
+  enum class ReportedServerMode : std::uint8_t {
+    kAuto,
+    kCluster
+  };  // kCluster: never report "standalone"
+  enum class FollowerRequestPolicy : std::uint8_t {
     kRedirect,
     kForward,
     kAuto,  // Redirects cluster-aware clients, and forwards the requests of all other clients
   };
   enum class FollowerReads : std::uint8_t { kLinearizable, kStale, kOff };
-  enum class OnUnknownOutcome : std::uint8_t { kError, kDisconnect };
+  enum class UnknownOutcomePolicy : std::uint8_t { kError, kDisconnect };
   enum class TlsAuthClients : std::uint8_t { kNo, kOptional, kYes };
   enum class SqlTls : std::uint8_t { kNo, kOptional, kRequired };
   // The log level of one component. kDefault means that the setting log.level applies.
-  enum class PartLevel : std::uint8_t { kDefault, kDebug, kInfo, kWarn, kError };
+  enum class ComponentLogLevel : std::uint8_t { kDefault, kDebug, kInfo, kWarn, kError };
 
   struct Member {
     std::uint64_t id = 0;
@@ -81,7 +84,7 @@ struct Config {
     std::string data_dir = "./seshat-data";
     std::string advertise_addr;         // address that peers dial; empty: not listening
     std::string advertise_client_addr;  // address for client redirects; always set after loading
-    std::uint64_t threads = default_threads();
+    std::uint64_t threads = default_thread_count();
     Profile profile = Profile::kDefault;  // a preset of defaults (config/profile.hpp)
     std::string zone;  // failure domain, such as a rack; empty: a zone of its own
     std::uint64_t leader_priority = kDefaultLeaderPriority;
@@ -132,11 +135,11 @@ struct Config {
   } raft;
 
   struct Client {
-    Moved moved = Moved::kRedis;
-    OnFollower on_follower = OnFollower::kRedirect;
-    Mode mode = Mode::kAuto;
+    MovedReplyFormat moved = MovedReplyFormat::kRedis;
+    FollowerRequestPolicy on_follower = FollowerRequestPolicy::kRedirect;
+    ReportedServerMode mode = ReportedServerMode::kAuto;
     FollowerReads follower_reads = FollowerReads::kLinearizable;
-    OnUnknownOutcome on_unknown_outcome = OnUnknownOutcome::kError;
+    UnknownOutcomePolicy on_unknown_outcome = UnknownOutcomePolicy::kError;
     std::string master_names = "mymaster";  // masters that SENTINEL lists, separated by commas
     std::string requirepass;                // empty: no password
     std::string acl_file;                   // file with ACL users of this node only; empty: none
@@ -166,7 +169,7 @@ struct Config {
     bool has_explicit_addr = false;
 
     // Returns whether the HTTP endpoint may use the next free port if its own is taken.
-    [[nodiscard]] bool may_change_port() const {
+    [[nodiscard]] bool can_use_fallback_port() const {
       return !has_explicit_addr && http_addr == Admin().http_addr;
     }
     friend bool operator==(const Admin& a, const Admin& b) {
@@ -197,10 +200,10 @@ struct Config {
     LogLevel level = LogLevel::kInfo;
     LogFormat format = LogFormat::kText;
     // The log levels of individual components. A component set to kDefault uses `level` above.
-    PartLevel server_level = PartLevel::kDefault;
-    PartLevel node_level = PartLevel::kDefault;
-    PartLevel cluster_level = PartLevel::kDefault;
-    PartLevel peer_level = PartLevel::kDefault;
+    ComponentLogLevel server_level = ComponentLogLevel::kDefault;
+    ComponentLogLevel node_level = ComponentLogLevel::kDefault;
+    ComponentLogLevel cluster_level = ComponentLogLevel::kDefault;
+    ComponentLogLevel peer_level = ComponentLogLevel::kDefault;
     friend bool operator==(const Log&, const Log&) = default;
   } log;
 
@@ -223,7 +226,7 @@ struct Config {
     std::string maxmemory_clients;  // memory for all clients; empty: 1/8 of storage.memory_mb
     std::string client_output_buffer_limit = "normal 256mb 0 0 pubsub 32mb 8mb 60";
     std::uint64_t min_free_disk_mb = 512;
-    std::uint64_t max_memory_per_raft_log_mb = memory_shares(default_memory_mb()).raft_log_mb;
+    std::uint64_t max_memory_per_raft_log_mb = memory_budget(default_memory_mb()).raft_log_mb;
     std::uint64_t request_timeout_secs = 30;
     std::uint64_t raft_rpc_timeout_secs = 5;
     friend bool operator==(const Limits&, const Limits&) = default;
@@ -232,8 +235,8 @@ struct Config {
   struct Storage {
     // Memory for the whole process. It sets the defaults of the cache sizes and the log's memory.
     std::uint64_t memory_mb = default_memory_mb();
-    std::uint64_t row_cache_mb = memory_shares(memory_mb).row_cache_mb;
-    std::uint64_t block_cache_mb = memory_shares(memory_mb).block_cache_mb;
+    std::uint64_t row_cache_mb = memory_budget(memory_mb).row_cache_mb;
+    std::uint64_t block_cache_mb = memory_budget(memory_mb).block_cache_mb;
     friend bool operator==(const Storage&, const Storage&) = default;
   } storage;
 
@@ -241,20 +244,20 @@ struct Config {
   // so that new nodes can join.
   [[nodiscard]] bool listens_for_peers() const { return !node.internal_addr.empty(); }
   // Returns the request size that all nodes accept, even those with less memory or older releases.
-  [[nodiscard]] std::uint64_t common_request_bytes() const {
+  [[nodiscard]] std::uint64_t cluster_max_request_bytes() const {
     if (!limits.has_automatic_request_size) return limits.max_request_size_bytes;
-    return std::max(config::kMinApplicationRequestBytes, limits.max_value_size_bytes);
+    return std::max(config::kMinProfileRequestLimitBytes, limits.max_value_size_bytes);
   }
   // Returns whether nodes use TLS with each other.
   [[nodiscard]] bool has_peer_tls() const { return !peer_tls.cert_file.empty(); }
   // Returns whether the Redis or HTTP port uses TLS, so that client.tls_auth_clients applies.
   [[nodiscard]] bool has_redis_or_http_tls() const { return client.tls_port != 0 || admin.tls; }
   [[nodiscard]] bool has_sql_tls() const { return sql.enabled && sql.tls != SqlTls::kNo; }
-  [[nodiscard]] bool has_secret() const {
+  [[nodiscard]] bool has_cluster_secret() const {
     return !cluster.secret.empty() || !cluster.secret_file.empty();
   }
   // Returns whether this node is configured to join an existing cluster on its first start.
-  [[nodiscard]] bool joins() const { return !cluster.join_addr.empty(); }
+  [[nodiscard]] bool has_join_address() const { return !cluster.join_addr.empty(); }
 
   friend bool operator==(const Config&, const Config&) = default;
 };
@@ -281,32 +284,32 @@ using DialOverrides = std::map<std::uint64_t, std::string>;
 using Value = std::variant<std::int64_t, bool, std::string, Members, DialOverrides>;
 
 // The type of a setting's value.
-enum class KeyType : std::uint8_t {
+enum class SettingType : std::uint8_t {
   kInteger,
   kBoolean,
   kText,
   kChoice,
   kListenAddress,  // host:port
   kDialAddress,    // host:port without a wildcard host
-  kMemoryShare,    // a size or a percentage: "256mb", "5%"
+  kSizeOrPercent,  // a size or a percentage: "256mb", "5%"
   kOutputLimit,    // output buffer limits: "normal 256mb 64mb 60"
   kKeyEvents,      // letters of notify-keyspace-events: "KEA"
   kMembers,
-  kDial,  // a table from member id to the address to connect to
+  kDialOverrides,  // a table from member id to the address to connect to
 };
 
 // The definition of one setting. `get` and `set` access the setting's field in a Config. `set`
-// requires a valid value (see why_invalid()).
-struct Key {
+// requires a valid value (see validation_error()).
+struct SettingDefinition {
   std::string_view path;  // "section.name"
-  KeyType type = KeyType::kText;
+  SettingType type = SettingType::kText;
   std::int64_t min = 0;  // min and max are inclusive, and apply only to kInteger
   std::int64_t max = 0;
   std::string_view unit;
   std::span<const std::string_view> choices;  // the valid values of an enum setting
   bool may_be_empty = false;                  // whether "" is valid and means "not set"
   bool is_secret = false;                     // whether output must hide the value
-  std::string_view comment;                   // description for --help
+  std::string_view help_text;                 // description for --help
   std::string_view flag;  // a short flag in addition to --section.name; empty: none
   Value (*get)(const Config&) = nullptr;
   void (*set)(Config&, const Value&) = nullptr;
@@ -318,26 +321,27 @@ struct Key {
 };
 
 // Returns all settings, in the order of seshat.toml.example.
-[[nodiscard]] std::span<const Key> keys();
+[[nodiscard]] std::span<const SettingDefinition> setting_definitions();
 
 // Returns the names of all sections, in the order of seshat.toml.example.
-[[nodiscard]] std::vector<std::string> sections();
+[[nodiscard]] std::vector<std::string> section_names();
 
 // Returns the setting with this path, or null if there is none.
-[[nodiscard]] const Key* find_key(std::string_view path);
+[[nodiscard]] const SettingDefinition* find_setting(std::string_view path);
 
 // Returns the name of a setting's environment variable, for example SESHAT_RAFT_LEASE_MS.
-[[nodiscard]] std::string environment_name(const Key& key);
+[[nodiscard]] std::string environment_variable_name(const SettingDefinition& key);
 
 // Describes the valid values of a setting, for example "an integer from 1 to 600000 (ms)".
-[[nodiscard]] std::string valid_values_text(const Key& key);
+[[nodiscard]] std::string valid_values_text(const SettingDefinition& key);
 
 // Returns why `value` is invalid, as "must be ...", or nothing if it is valid. Ids and addresses in
 // lists are checked elsewhere.
-[[nodiscard]] std::optional<std::string> why_invalid(const Key& key, const Value& value);
+[[nodiscard]] std::optional<std::string> validation_error(const SettingDefinition& key,
+                                                          const Value& value);
 
 // Formats a value for messages: 290, true, "text", 1=host:port,2=host:port.
-[[nodiscard]] std::string show(const Value& value);
+[[nodiscard]] std::string format_value(const Value& value);
 
 // ---------------------------------------------------------------------------------------------
 // The table
@@ -351,11 +355,11 @@ inline constexpr Choices<2> kProfiles = {"default", "applications"};
 inline constexpr Choices<2> kReadModes = {"lease", "read-index"};
 inline constexpr Choices<2> kMovedFormats = {"redis", "leader-id"};
 inline constexpr Choices<2> kClientModes = {"auto", "cluster"};
-inline constexpr Choices<3> kOnFollower = {"redirect", "forward", "auto"};
-inline constexpr Choices<3> kFollowerReads = {"linearizable", "stale", "off"};
-inline constexpr Choices<2> kOnUnknownOutcome = {"error", "disconnect"};
-inline constexpr Choices<3> kTlsAuthClients = {"no", "optional", "yes"};
-inline constexpr Choices<3> kSqlTls = {"no", "optional", "required"};
+inline constexpr Choices<3> kFollowerRequestPolicies = {"redirect", "forward", "auto"};
+inline constexpr Choices<3> kFollowerReadModes = {"linearizable", "stale", "off"};
+inline constexpr Choices<2> kUnknownOutcomePolicies = {"error", "disconnect"};
+inline constexpr Choices<3> kTlsClientAuthModes = {"no", "optional", "yes"};
+inline constexpr Choices<3> kSqlTlsModes = {"no", "optional", "required"};
 inline constexpr Choices<4> kLogLevels = {"debug", "info", "warn", "error"};
 inline constexpr Choices<5> kComponentLogLevels = {"default", "debug", "info", "warn", "error"};
 inline constexpr Choices<2> kLogFormats = {"text", "json"};
@@ -374,23 +378,24 @@ constexpr auto& section_of(auto& config, Field Section::* /*field*/) {
 }
 
 template <class Field>
-constexpr KeyType type_of() {
-  if constexpr (std::is_enum_v<Field>) return KeyType::kChoice;
-  if constexpr (std::same_as<Field, bool>) return KeyType::kBoolean;
-  if constexpr (std::same_as<Field, Members>) return KeyType::kMembers;
-  if constexpr (std::same_as<Field, DialOverrides>) return KeyType::kDial;
-  return std::integral<Field> ? KeyType::kInteger : KeyType::kText;
+constexpr SettingType setting_type_of() {
+  if constexpr (std::is_enum_v<Field>) return SettingType::kChoice;
+  if constexpr (std::same_as<Field, bool>) return SettingType::kBoolean;
+  if constexpr (std::same_as<Field, Members>) return SettingType::kMembers;
+  if constexpr (std::same_as<Field, DialOverrides>) return SettingType::kDialOverrides;
+  return std::integral<Field> ? SettingType::kInteger : SettingType::kText;
 }
 
 // Defines a setting that is stored in the field `kField`. `kNames` names the values of an enum.
 template <auto kField, const auto& kNames = kNoChoices,
           class Field =
               std::remove_cvref_t<decltype(section_of(std::declval<Config&>(), kField).*kField)>>
-constexpr Key row(std::string_view path, std::string_view comment, KeyType type = type_of<Field>(),
-                  std::string_view flag = {}) {
-  Key key;
+constexpr SettingDefinition define_setting(std::string_view path, std::string_view comment,
+                                           SettingType type = setting_type_of<Field>(),
+                                           std::string_view flag = {}) {
+  SettingDefinition key;
   key.path = path;
-  key.comment = comment;
+  key.help_text = comment;
   key.type = type;
   key.flag = flag;
   key.choices = kNames;
@@ -420,9 +425,10 @@ constexpr Key row(std::string_view path, std::string_view comment, KeyType type 
 
 // Defines an integer setting that is stored in `kField` and ranges from `min` to `max`.
 template <auto kField>
-constexpr Key integer(std::string_view path, std::int64_t min, std::int64_t max,
-                      std::string_view unit, std::string_view comment, std::string_view flag = {}) {
-  Key key = row<kField>(path, comment, KeyType::kInteger, flag);
+constexpr SettingDefinition define_integer(std::string_view path, std::int64_t min,
+                                           std::int64_t max, std::string_view unit,
+                                           std::string_view comment, std::string_view flag = {}) {
+  SettingDefinition key = define_setting<kField>(path, comment, SettingType::kInteger, flag);
   key.min = min;
   key.max = max;
   key.unit = unit;
@@ -431,17 +437,18 @@ constexpr Key integer(std::string_view path, std::int64_t min, std::int64_t max,
 
 // Defines a text setting that may be empty.
 template <auto kField>
-constexpr Key text(std::string_view path, std::string_view comment, KeyType type = KeyType::kText,
-                   std::string_view flag = {}) {
-  Key key = row<kField>(path, comment, type, flag);
+constexpr SettingDefinition define_optional_text(std::string_view path, std::string_view comment,
+                                                 SettingType type = SettingType::kText,
+                                                 std::string_view flag = {}) {
+  SettingDefinition key = define_setting<kField>(path, comment, type, flag);
   key.may_be_empty = true;
   return key;
 }
 
 // Defines a text setting whose value is secret, such as a password.
 template <auto kField>
-constexpr Key secret(std::string_view path, std::string_view comment) {
-  Key key = text<kField>(path, comment);
+constexpr SettingDefinition define_secret(std::string_view path, std::string_view comment) {
+  SettingDefinition key = define_optional_text<kField>(path, comment);
   key.is_secret = true;
   return key;
 }
@@ -452,245 +459,263 @@ inline constexpr std::int64_t kMaxTimeMs = 600'000;
 inline constexpr std::int64_t kMebi = 1'048'576;
 
 // The table of all settings, with their names, valid values, help texts and flags.
-inline constexpr auto kKeys = std::to_array<Key>({
-    integer<&Config::Node::id>("node.id", 1, kMaxNodeId, "",
-                               "the id of this node, unique in the cluster", "--id"),
-    row<&Config::Node::client_addr>("node.client_addr", "the address for Redis clients",
-                                    KeyType::kListenAddress, "--client-addr"),
-    text<&Config::Node::internal_addr>("node.internal_addr", "the address for other nodes",
-                                       KeyType::kListenAddress, "--internal-addr"),
-    row<&Config::Node::data_dir>("node.data_dir", "the directory for all data of this node",
-                                 KeyType::kText, "--data-dir"),
-    text<&Config::Node::advertise_addr>("node.advertise_addr",
-                                        "where other nodes connect, if not internal_addr",
-                                        KeyType::kDialAddress, "--advertise-addr"),
-    text<&Config::Node::advertise_client_addr>(
+inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
+    define_integer<&Config::Node::id>("node.id", 1, kMaxNodeId, "",
+                                      "the id of this node, unique in the cluster", "--id"),
+    define_setting<&Config::Node::client_addr>("node.client_addr", "the address for Redis clients",
+                                               SettingType::kListenAddress, "--client-addr"),
+    define_optional_text<&Config::Node::internal_addr>(
+        "node.internal_addr", "the address for other nodes", SettingType::kListenAddress,
+        "--internal-addr"),
+    define_setting<&Config::Node::data_dir>("node.data_dir",
+                                            "the directory for all data of this node",
+                                            SettingType::kText, "--data-dir"),
+    define_optional_text<&Config::Node::advertise_addr>(
+        "node.advertise_addr", "where other nodes connect, if not internal_addr",
+        SettingType::kDialAddress, "--advertise-addr"),
+    define_optional_text<&Config::Node::advertise_client_addr>(
         "node.advertise_client_addr", "where clients are redirected to, if not client_addr",
-        KeyType::kDialAddress, "--advertise-client-addr"),
-    integer<&Config::Node::threads>("node.threads", 1, kMaxThreads, "threads",
-                                    "threads for client sockets; one also executes commands",
-                                    "--threads"),
-    row<&Config::Node::profile, kProfiles>("node.profile",
-                                           "larger keys and values, and any client on any node"),
-    text<&Config::Node::zone>("node.zone", "the replicas of a shard go to different zones"),
-    integer<&Config::Node::leader_priority>("node.leader_priority", 1, 100, "",
-                                            "nodes with a higher one lead, while they can"),
-    row<&Config::Cluster::bootstrap>("cluster.bootstrap",
-                                     "create a cluster of initial_members; false to join one"),
-    row<&Config::Cluster::initial_members>("cluster.initial_members",
-                                           "the members of a new cluster"),
-    integer<&Config::Cluster::replication_factor>("cluster.replication_factor", 1, 9, "",
-                                                  "copies of each of many shards, an odd number"),
-    integer<&Config::Cluster::shards>("cluster.shards", 1, 32, "",
-                                      "Raft groups for the keys of a new cluster", "--shards"),
-    text<&Config::Cluster::join_addr>("cluster.join_addr", "a member of the cluster to join",
-                                      KeyType::kDialAddress, "--join"),
-    row<&Config::Cluster::auto_join>("cluster.auto_join",
-                                     "an empty node founds, joins or replaces itself, as needed"),
-    row<&Config::Cluster::auto_promote>("cluster.auto_promote",
-                                        "a node that joined becomes a voter when it has caught up"),
-    row<&Config::Cluster::auto_upgrade>("cluster.auto_upgrade",
-                                        "the cluster's version rises when all nodes are upgraded"),
-    integer<&Config::Cluster::replace_after_secs>("cluster.replace_after_secs", 0, 31'536'000,
-                                                  "seconds",
-                                                  "replace the replicas of a dead node after this"),
-    integer<&Config::Cluster::move_mb_per_sec>("cluster.move_mb_per_sec", 0, kMebi, "MB/s",
-                                               "speed of moving keys; 0: adapt it to the clients"),
-    row<&Config::Cluster::dial>("cluster.dial",
-                                "other addresses for members, used only by this node"),
-    secret<&Config::Cluster::secret>("cluster.secret", "a secret that all nodes share"),
-    text<&Config::Cluster::secret_file>("cluster.secret_file", "a file that contains the secret"),
-    row<&Config::Cluster::private_network>(
+        SettingType::kDialAddress, "--advertise-client-addr"),
+    define_integer<&Config::Node::threads>("node.threads", 1, kMaxThreads, "threads",
+                                           "threads for client sockets; one also executes commands",
+                                           "--threads"),
+    define_setting<&Config::Node::profile, kProfiles>(
+        "node.profile", "larger keys and values, and any client on any node"),
+    define_optional_text<&Config::Node::zone>("node.zone",
+                                              "the replicas of a shard go to different zones"),
+    define_integer<&Config::Node::leader_priority>("node.leader_priority", 1, 100, "",
+                                                   "nodes with a higher one lead, while they can"),
+    define_setting<&Config::Cluster::bootstrap>(
+        "cluster.bootstrap", "create a cluster of initial_members; false to join one"),
+    define_setting<&Config::Cluster::initial_members>("cluster.initial_members",
+                                                      "the members of a new cluster"),
+    define_integer<&Config::Cluster::replication_factor>(
+        "cluster.replication_factor", 1, 9, "", "copies of each of many shards, an odd number"),
+    define_integer<&Config::Cluster::shards>(
+        "cluster.shards", 1, 32, "", "Raft groups for the keys of a new cluster", "--shards"),
+    define_optional_text<&Config::Cluster::join_addr>("cluster.join_addr",
+                                                      "a member of the cluster to join",
+                                                      SettingType::kDialAddress, "--join"),
+    define_setting<&Config::Cluster::auto_join>(
+        "cluster.auto_join", "an empty node founds, joins or replaces itself, as needed"),
+    define_setting<&Config::Cluster::auto_promote>(
+        "cluster.auto_promote", "a node that joined becomes a voter when it has caught up"),
+    define_setting<&Config::Cluster::auto_upgrade>(
+        "cluster.auto_upgrade", "the cluster's version rises when all nodes are upgraded"),
+    define_integer<&Config::Cluster::replace_after_secs>(
+        "cluster.replace_after_secs", 0, 31'536'000, "seconds",
+        "replace the replicas of a dead node after this"),
+    define_integer<&Config::Cluster::move_mb_per_sec>(
+        "cluster.move_mb_per_sec", 0, kMebi, "MB/s",
+        "speed of moving keys; 0: adapt it to the clients"),
+    define_setting<&Config::Cluster::dial>("cluster.dial",
+                                           "other addresses for members, used only by this node"),
+    define_secret<&Config::Cluster::secret>("cluster.secret", "a secret that all nodes share"),
+    define_optional_text<&Config::Cluster::secret_file>("cluster.secret_file",
+                                                        "a file that contains the secret"),
+    define_setting<&Config::Cluster::private_network>(
         "cluster.private_network", "only nodes can reach the peer port: it needs no secret"),
-    text<&Config::PeerTls::cert_file>("peer_tls.cert_file",
-                                      "this node's certificate for other nodes (PEM)"),
-    text<&Config::PeerTls::key_file>("peer_tls.key_file", "its private key (PEM)"),
-    text<&Config::PeerTls::ca_file>("peer_tls.ca_file",
-                                    "the authority that signs the certificates of nodes (PEM)"),
-    text<&Config::PeerTls::server_name>(
+    define_optional_text<&Config::PeerTls::cert_file>(
+        "peer_tls.cert_file", "this node's certificate for other nodes (PEM)"),
+    define_optional_text<&Config::PeerTls::key_file>("peer_tls.key_file", "its private key (PEM)"),
+    define_optional_text<&Config::PeerTls::ca_file>(
+        "peer_tls.ca_file", "the authority that signs the certificates of nodes (PEM)"),
+    define_optional_text<&Config::PeerTls::server_name>(
         "peer_tls.server_name", "the name in the certificates of all nodes, if not their host"),
-    integer<&Config::Raft::heartbeat_interval_ms>("raft.heartbeat_interval_ms", 1, kMaxTimeMs, "ms",
-                                                  "how often the leader sends heartbeats"),
-    integer<&Config::Raft::election_timeout_min_ms>(
+    define_integer<&Config::Raft::heartbeat_interval_ms>(
+        "raft.heartbeat_interval_ms", 1, kMaxTimeMs, "ms", "how often the leader sends heartbeats"),
+    define_integer<&Config::Raft::election_timeout_min_ms>(
         "raft.election_timeout_min_ms", 1, kMaxTimeMs, "ms",
         "time without a leader before an election, minimum"),
-    integer<&Config::Raft::election_timeout_max_ms>(
+    define_integer<&Config::Raft::election_timeout_max_ms>(
         "raft.election_timeout_max_ms", 1, kMaxTimeMs, "ms",
         "time without a leader before an election, maximum"),
-    integer<&Config::Raft::vote_withhold_ms>(
+    define_integer<&Config::Raft::vote_withhold_ms>(
         "raft.vote_withhold_ms", 1, kMaxTimeMs, "ms",
         "how long after a leader's message to vote for no other node"),
-    integer<&Config::Raft::lease_ms>("raft.lease_ms", 1, kMaxTimeMs, "ms",
-                                     "how long a leader may read alone after a heartbeat"),
-    row<&Config::Raft::read_mode, kReadModes>("raft.read_mode",
-                                              "how a leader makes reads linearizable"),
-    integer<&Config::Raft::snapshot_interval_entries>("raft.snapshot_interval_entries", 1,
-                                                      1'000'000'000, "entries",
-                                                      "log entries between compactions"),
-    integer<&Config::Raft::snapshot_interval_bytes>("raft.snapshot_interval_bytes", 1'000'000,
-                                                    1'000'000'000'000, "bytes",
-                                                    "log size between compactions"),
-    integer<&Config::Raft::max_log_size_bytes>("raft.max_log_size_bytes", 1'000'000,
-                                               1'000'000'000'000, "bytes",
-                                               "log size kept for members that are behind"),
-    integer<&Config::Raft::snapshot_max_mb_per_sec>(
+    define_integer<&Config::Raft::lease_ms>("raft.lease_ms", 1, kMaxTimeMs, "ms",
+                                            "how long a leader may read alone after a heartbeat"),
+    define_setting<&Config::Raft::read_mode, kReadModes>("raft.read_mode",
+                                                         "how a leader makes reads linearizable"),
+    define_integer<&Config::Raft::snapshot_interval_entries>("raft.snapshot_interval_entries", 1,
+                                                             1'000'000'000, "entries",
+                                                             "log entries between compactions"),
+    define_integer<&Config::Raft::snapshot_interval_bytes>("raft.snapshot_interval_bytes",
+                                                           1'000'000, 1'000'000'000'000, "bytes",
+                                                           "log size between compactions"),
+    define_integer<&Config::Raft::max_log_size_bytes>("raft.max_log_size_bytes", 1'000'000,
+                                                      1'000'000'000'000, "bytes",
+                                                      "log size kept for members that are behind"),
+    define_integer<&Config::Raft::snapshot_max_mb_per_sec>(
         "raft.snapshot_max_mb_per_sec", 0, kMebi, "MB/s",
         "speed of sending a snapshot to one member; 0: no limit"),
-    row<&Config::Client::moved, kMovedFormats>(
+    define_setting<&Config::Client::moved, kMovedFormats>(
         "client.moved", "what MOVED contains: the address or the id of the leader"),
-    row<&Config::Client::on_follower, kOnFollower>(
+    define_setting<&Config::Client::on_follower, kFollowerRequestPolicies>(
         "client.on_follower", "what a follower does with commands for the leader"),
-    row<&Config::Client::mode, kClientModes>("client.mode",
-                                             "\"cluster\": never call this node standalone"),
-    row<&Config::Client::follower_reads, kFollowerReads>("client.follower_reads",
-                                                         "reads on a follower after READONLY"),
-    row<&Config::Client::on_unknown_outcome, kOnUnknownOutcome>(
+    define_setting<&Config::Client::mode, kClientModes>(
+        "client.mode", "\"cluster\": never call this node standalone"),
+    define_setting<&Config::Client::follower_reads, kFollowerReadModes>(
+        "client.follower_reads", "reads on a follower after READONLY"),
+    define_setting<&Config::Client::on_unknown_outcome, kUnknownOutcomePolicies>(
         "client.on_unknown_outcome", "what clients get if the leader dies before it answers"),
-    row<&Config::Client::master_names>("client.master_names",
-                                       "the masters that SENTINEL MASTERS lists"),
-    text<&Config::Client::requirepass>("client.requirepass", "the password for clients"),
-    text<&Config::Client::acl_file>("client.acl_file", "a file with users of this node alone"),
-    row<&Config::Client::protected_mode>("client.protected_mode",
-                                         "without a password, serve only clients on this machine"),
-    integer<&Config::Client::databases>("client.databases", 1, 1024, "",
-                                        "how many databases clients can select"),
-    integer<&Config::Client::timeout>("client.timeout", 0, 2'147'483'647, "s",
-                                      "disconnect clients that are idle for this long; 0: never"),
-    integer<&Config::Client::slowlog_slower_than_us>(
+    define_setting<&Config::Client::master_names>("client.master_names",
+                                                  "the masters that SENTINEL MASTERS lists"),
+    define_optional_text<&Config::Client::requirepass>("client.requirepass",
+                                                       "the password for clients"),
+    define_optional_text<&Config::Client::acl_file>("client.acl_file",
+                                                    "a file with users of this node alone"),
+    define_setting<&Config::Client::protected_mode>(
+        "client.protected_mode", "without a password, serve only clients on this machine"),
+    define_integer<&Config::Client::databases>("client.databases", 1, 1024, "",
+                                               "how many databases clients can select"),
+    define_integer<&Config::Client::timeout>(
+        "client.timeout", 0, 2'147'483'647, "s",
+        "disconnect clients that are idle for this long; 0: never"),
+    define_integer<&Config::Client::slowlog_slower_than_us>(
         "client.slowlog_slower_than_us", -1, 1'000'000'000'000, "us",
         "SLOWLOG lists commands that take this long; -1: none"),
-    integer<&Config::Client::slowlog_max_entries>("client.slowlog_max_entries", 0, kMebi, "entries",
-                                                  "how many commands SLOWLOG keeps"),
-    integer<&Config::Client::latency_monitor_threshold_ms>(
+    define_integer<&Config::Client::slowlog_max_entries>(
+        "client.slowlog_max_entries", 0, kMebi, "entries", "how many commands SLOWLOG keeps"),
+    define_integer<&Config::Client::latency_monitor_threshold_ms>(
         "client.latency_monitor_threshold_ms", 0, kMaxTimeMs, "ms",
         "LATENCY lists events that take this long; 0: none"),
-    text<&Config::Client::notify_keyspace_events>("client.notify_keyspace_events",
-                                                  "changes of keys to publish, as in Redis",
-                                                  KeyType::kKeyEvents),
-    integer<&Config::Client::tls_port>("client.tls_port", 0, 65535, "",
-                                       "port for TLS, on the host of client_addr; 0: none"),
-    row<&Config::Client::tls_only>("client.tls_only",
-                                   "clients must use TLS: close the port of client_addr"),
-    text<&Config::Client::tls_cert_file>("client.tls_cert_file",
-                                         "this node's certificate for clients (PEM)"),
-    text<&Config::Client::tls_key_file>("client.tls_key_file", "its private key (PEM)"),
-    text<&Config::Client::tls_ca_file>("client.tls_ca_file",
-                                       "the authority that signs client certificates (PEM)"),
-    row<&Config::Client::tls_auth_clients, kTlsAuthClients>("client.tls_auth_clients",
-                                                            "whether clients need a certificate"),
-    integer<&Config::Client::tls_advertise_port>(
+    define_optional_text<&Config::Client::notify_keyspace_events>(
+        "client.notify_keyspace_events", "changes of keys to publish, as in Redis",
+        SettingType::kKeyEvents),
+    define_integer<&Config::Client::tls_port>("client.tls_port", 0, 65535, "",
+                                              "port for TLS, on the host of client_addr; 0: none"),
+    define_setting<&Config::Client::tls_only>(
+        "client.tls_only", "clients must use TLS: close the port of client_addr"),
+    define_optional_text<&Config::Client::tls_cert_file>(
+        "client.tls_cert_file", "this node's certificate for clients (PEM)"),
+    define_optional_text<&Config::Client::tls_key_file>("client.tls_key_file",
+                                                        "its private key (PEM)"),
+    define_optional_text<&Config::Client::tls_ca_file>(
+        "client.tls_ca_file", "the authority that signs client certificates (PEM)"),
+    define_setting<&Config::Client::tls_auth_clients, kTlsClientAuthModes>(
+        "client.tls_auth_clients", "whether clients need a certificate"),
+    define_integer<&Config::Client::tls_advertise_port>(
         "client.tls_advertise_port", 0, 65535, "",
         "the TLS port that clients are redirected to; 0: tls_port"),
-    text<&Config::Admin::http_addr>("admin.http_addr",
-                                    "the address for metrics, probes and live page",
-                                    KeyType::kListenAddress, "--http-addr"),
-    text<&Config::Admin::advertise_http_addr>("admin.advertise_http_addr",
-                                              "where browsers find this node, if not http_addr",
-                                              KeyType::kDialAddress),
-    text<&Config::Admin::page_addr>("admin.page_addr",
-                                    "another server of the live page, which may read events",
-                                    KeyType::kDialAddress),
-    row<&Config::Admin::tls>("admin.tls",
-                             "HTTPS with client.tls_cert_file and client.tls_key_file"),
-    row<&Config::Sql::enabled>("sql.enabled", "run PostgreSQL, replicated by the cluster"),
-    row<&Config::Sql::addr>("sql.addr", "the address for PostgreSQL clients",
-                            KeyType::kListenAddress, "--sql-addr"),
-    text<&Config::Sql::replica_addr>(
-        "sql.replica_addr", "an address for reading this node's own copy", KeyType::kListenAddress),
-    row<&Config::Sql::tls, kSqlTls>("sql.tls",
-                                    "TLS with client.tls_cert_file and client.tls_key_file"),
-    integer<&Config::Sql::max_connections>("sql.max_connections", 1, 5000, "connections",
-                                           "of PostgreSQL clients; the same on all nodes"),
-    integer<&Config::Sql::max_replica_delay_ms>("sql.max_replica_delay_ms", 0, 86'400'000, "ms",
-                                                "how long a query may delay this node's replica"),
-    text<&Config::Sql::archive_dir>("sql.archive_dir", "keeps the WAL for seshat restore --until"),
-    text<&Config::Sql::postgres_dir>("sql.postgres_dir",
-                                     "the directory with postgres and initdb; empty: search"),
-    text<&Config::Sql::user>("sql.user", "who runs PostgreSQL if this node runs as root"),
-    text<&Config::Sql::settings>("sql.settings", "for PostgreSQL: name = value; name = value"),
-    row<&Config::Log::level, kLogLevels>("log.level", "the lowest level that is logged",
-                                         KeyType::kChoice, "--log-level"),
-    row<&Config::Log::format, kLogFormats>("log.format", "the format of log lines"),
-    row<&Config::Log::server_level, kComponentLogLevels>("log.server_level",
-                                                         "the level for clients and settings"),
-    row<&Config::Log::node_level, kComponentLogLevels>("log.node_level",
-                                                       "the level for leaders and the disk"),
-    row<&Config::Log::cluster_level, kComponentLogLevels>("log.cluster_level",
-                                                          "the level for members and snapshots"),
-    row<&Config::Log::peer_level, kComponentLogLevels>("log.peer_level",
-                                                       "the level for connections of nodes"),
-    integer<&Config::Trace::one_in>("trace.one_in", 0, 1'000'000'000, "requests",
-                                    "trace one of this many requests; 0: none"),
-    integer<&Config::Trace::slower_than_ms>("trace.slower_than_ms", 0, kMaxTimeMs, "ms",
-                                            "trace requests that take this long; 0: none"),
-    text<&Config::Trace::otlp_addr>("trace.otlp_addr",
-                                    "a collector that gets the traces (OTLP over HTTP, JSON)",
-                                    KeyType::kDialAddress),
-    integer<&Config::Limits::max_key_size_bytes>("limits.max_key_size_bytes", 1, 65535, "bytes",
-                                                 "the longest key"),
-    integer<&Config::Limits::max_value_size_bytes>("limits.max_value_size_bytes", 1, 512 * kMebi,
-                                                   "bytes", "the longest value"),
-    integer<&Config::Limits::max_request_size_bytes>(
+    define_optional_text<&Config::Admin::http_addr>("admin.http_addr",
+                                                    "the address for metrics, probes and live page",
+                                                    SettingType::kListenAddress, "--http-addr"),
+    define_optional_text<&Config::Admin::advertise_http_addr>(
+        "admin.advertise_http_addr", "where browsers find this node, if not http_addr",
+        SettingType::kDialAddress),
+    define_optional_text<&Config::Admin::page_addr>(
+        "admin.page_addr", "another server of the live page, which may read events",
+        SettingType::kDialAddress),
+    define_setting<&Config::Admin::tls>("admin.tls",
+                                        "HTTPS with client.tls_cert_file and client.tls_key_file"),
+    define_setting<&Config::Sql::enabled>("sql.enabled",
+                                          "run PostgreSQL, replicated by the cluster"),
+    define_setting<&Config::Sql::addr>("sql.addr", "the address for PostgreSQL clients",
+                                       SettingType::kListenAddress, "--sql-addr"),
+    define_optional_text<&Config::Sql::replica_addr>("sql.replica_addr",
+                                                     "an address for reading this node's own copy",
+                                                     SettingType::kListenAddress),
+    define_setting<&Config::Sql::tls, kSqlTlsModes>(
+        "sql.tls", "TLS with client.tls_cert_file and client.tls_key_file"),
+    define_integer<&Config::Sql::max_connections>("sql.max_connections", 1, 5000, "connections",
+                                                  "of PostgreSQL clients; the same on all nodes"),
+    define_integer<&Config::Sql::max_replica_delay_ms>(
+        "sql.max_replica_delay_ms", 0, 86'400'000, "ms",
+        "how long a query may delay this node's replica"),
+    define_optional_text<&Config::Sql::archive_dir>("sql.archive_dir",
+                                                    "keeps the WAL for seshat restore --until"),
+    define_optional_text<&Config::Sql::postgres_dir>(
+        "sql.postgres_dir", "the directory with postgres and initdb; empty: search"),
+    define_optional_text<&Config::Sql::user>("sql.user",
+                                             "who runs PostgreSQL if this node runs as root"),
+    define_optional_text<&Config::Sql::settings>("sql.settings",
+                                                 "for PostgreSQL: name = value; name = value"),
+    define_setting<&Config::Log::level, kLogLevels>("log.level", "the lowest level that is logged",
+                                                    SettingType::kChoice, "--log-level"),
+    define_setting<&Config::Log::format, kLogFormats>("log.format", "the format of log lines"),
+    define_setting<&Config::Log::server_level, kComponentLogLevels>(
+        "log.server_level", "the level for clients and settings"),
+    define_setting<&Config::Log::node_level, kComponentLogLevels>(
+        "log.node_level", "the level for leaders and the disk"),
+    define_setting<&Config::Log::cluster_level, kComponentLogLevels>(
+        "log.cluster_level", "the level for members and snapshots"),
+    define_setting<&Config::Log::peer_level, kComponentLogLevels>(
+        "log.peer_level", "the level for connections of nodes"),
+    define_integer<&Config::Trace::one_in>("trace.one_in", 0, 1'000'000'000, "requests",
+                                           "trace one of this many requests; 0: none"),
+    define_integer<&Config::Trace::slower_than_ms>("trace.slower_than_ms", 0, kMaxTimeMs, "ms",
+                                                   "trace requests that take this long; 0: none"),
+    define_optional_text<&Config::Trace::otlp_addr>(
+        "trace.otlp_addr", "a collector that gets the traces (OTLP over HTTP, JSON)",
+        SettingType::kDialAddress),
+    define_integer<&Config::Limits::max_key_size_bytes>("limits.max_key_size_bytes", 1, 65535,
+                                                        "bytes", "the longest key"),
+    define_integer<&Config::Limits::max_value_size_bytes>(
+        "limits.max_value_size_bytes", 1, 512 * kMebi, "bytes", "the longest value"),
+    define_integer<&Config::Limits::max_request_size_bytes>(
         "limits.max_request_size_bytes", 1024, 1024 * kMebi, "bytes",
         "the longest request, and the largest MULTI queue"),
-    integer<&Config::Limits::max_steps_per_write>("limits.max_steps_per_write", 10'000'000,
-                                                  100'000'000'000, "steps",
-                                                  "the work of one write, transaction or script"),
-    integer<&Config::Limits::max_memory_per_write_mb>(
+    define_integer<&Config::Limits::max_steps_per_write>(
+        "limits.max_steps_per_write", 10'000'000, 100'000'000'000, "steps",
+        "the work of one write, transaction or script"),
+    define_integer<&Config::Limits::max_memory_per_write_mb>(
         "limits.max_memory_per_write_mb", 0, 1024, "MB",
         "the memory of one write, transaction or script; 0: automatic"),
-    integer<&Config::Limits::max_concurrent_client_connections>(
+    define_integer<&Config::Limits::max_concurrent_client_connections>(
         "limits.max_concurrent_client_connections", 1, 1'000'000, "connections",
         "the number of connected clients"),
-    text<&Config::Limits::maxmemory_clients>(
-        "limits.maxmemory_clients", "memory for data of all clients", KeyType::kMemoryShare),
-    row<&Config::Limits::client_output_buffer_limit>(
-        "limits.client_output_buffer_limit", "what may wait for one client", KeyType::kOutputLimit),
-    integer<&Config::Limits::min_free_disk_mb>(
+    define_optional_text<&Config::Limits::maxmemory_clients>(
+        "limits.maxmemory_clients", "memory for data of all clients", SettingType::kSizeOrPercent),
+    define_setting<&Config::Limits::client_output_buffer_limit>("limits.client_output_buffer_limit",
+                                                                "what may wait for one client",
+                                                                SettingType::kOutputLimit),
+    define_integer<&Config::Limits::min_free_disk_mb>(
         "limits.min_free_disk_mb", 0, kMebi, "MB",
         "with less free disk space, refuse writes that add data"),
-    integer<&Config::Limits::max_memory_per_raft_log_mb>("limits.max_memory_per_raft_log_mb", 1,
-                                                         kMebi, "MB",
-                                                         "memory for log entries; shards share it"),
-    integer<&Config::Limits::request_timeout_secs>("limits.request_timeout_secs", 1, 3600, "s",
-                                                   "a request fails after this time"),
-    integer<&Config::Limits::raft_rpc_timeout_secs>("limits.raft_rpc_timeout_secs", 1, 3600, "s",
-                                                    "a call to another node fails after this time"),
-    integer<&Config::Storage::memory_mb>(
+    define_integer<&Config::Limits::max_memory_per_raft_log_mb>(
+        "limits.max_memory_per_raft_log_mb", 1, kMebi, "MB",
+        "memory for log entries; shards share it"),
+    define_integer<&Config::Limits::request_timeout_secs>("limits.request_timeout_secs", 1, 3600,
+                                                          "s", "a request fails after this time"),
+    define_integer<&Config::Limits::raft_rpc_timeout_secs>(
+        "limits.raft_rpc_timeout_secs", 1, 3600, "s",
+        "a call to another node fails after this time"),
+    define_integer<&Config::Storage::memory_mb>(
         "storage.memory_mb", static_cast<std::int64_t>(kMinMemoryMb),
         static_cast<std::int64_t>(kMaxMemoryMb), "MB", "memory for the whole process"),
-    integer<&Config::Storage::row_cache_mb>("storage.row_cache_mb", 0, kMebi, "MB",
-                                            "memory for recently used rows"),
-    integer<&Config::Storage::block_cache_mb>("storage.block_cache_mb", 1, kMebi, "MB",
-                                              "memory for blocks read from disk"),
+    define_integer<&Config::Storage::row_cache_mb>("storage.row_cache_mb", 0, kMebi, "MB",
+                                                   "memory for recently used rows"),
+    define_integer<&Config::Storage::block_cache_mb>("storage.block_cache_mb", 1, kMebi, "MB",
+                                                     "memory for blocks read from disk"),
 });
 
 // ---------------------------------------------------------------------------------------------
 // Bodies: the table
 // ---------------------------------------------------------------------------------------------
 
-inline std::span<const Key> keys() { return kKeys; }
+inline std::span<const SettingDefinition> setting_definitions() { return kSettingDefinitions; }
 
-inline std::vector<std::string> sections() {
+inline std::vector<std::string> section_names() {
   std::vector<std::string> names;
-  for (const Key& key : kKeys) {
+  for (const SettingDefinition& key : kSettingDefinitions) {
     if (names.empty() || names.back() != key.section()) names.emplace_back(key.section());
   }
   return names;
 }
 
-inline const Key* find_key(std::string_view path) {
-  const auto found = std::ranges::find(kKeys, path, &Key::path);
-  return found == kKeys.end() ? nullptr : &*found;
+inline const SettingDefinition* find_setting(std::string_view path) {
+  const auto found = std::ranges::find(kSettingDefinitions, path, &SettingDefinition::path);
+  return found == kSettingDefinitions.end() ? nullptr : &*found;
 }
 
-inline std::string environment_name(const Key& key) {
+inline std::string environment_variable_name(const SettingDefinition& key) {
   std::string name = "SESHAT_" + to_upper(key.path);
   std::ranges::replace(name, '.', '_');
   return name;
 }
 
-// Descriptions of valid values, by KeyType. valid_values_text() generates those for integers and enums.
+// Descriptions of valid values, by SettingType. valid_values_text() generates those for integers and enums.
 inline constexpr std::array<std::string_view, 11> kValidValueTexts = {
     "",
     "true or false",
@@ -705,7 +730,7 @@ inline constexpr std::array<std::string_view, 11> kValidValueTexts = {
     "a table such as {2 = \"host:port\"}"};
 
 // Lists the choices of a setting for a message, for example: "lease" or "read-index".
-[[nodiscard]] inline std::string list_of_choices(const Key& key) {
+[[nodiscard]] inline std::string format_choices(const SettingDefinition& key) {
   std::string list;
   for (const std::string_view choice : key.choices) {
     if (!list.empty()) list += " or ";
@@ -714,9 +739,9 @@ inline constexpr std::array<std::string_view, 11> kValidValueTexts = {
   return list;
 }
 
-inline std::string valid_values_text(const Key& key) {
-  if (key.type == KeyType::kChoice) return list_of_choices(key);
-  if (key.type != KeyType::kInteger) {
+inline std::string valid_values_text(const SettingDefinition& key) {
+  if (key.type == SettingType::kChoice) return format_choices(key);
+  if (key.type != SettingType::kInteger) {
     return std::string(kValidValueTexts.at(static_cast<std::size_t>(key.type)));
   }
   const std::string range =
@@ -726,25 +751,25 @@ inline std::string valid_values_text(const Key& key) {
 
 namespace detail {
 
-[[nodiscard]] inline bool is_valid_address(KeyType type, std::string_view text) {
+[[nodiscard]] inline bool is_valid_address(SettingType type, std::string_view text) {
   const std::optional<HostPort> address = split_address(text);
-  return address && (type != KeyType::kDialAddress || !is_wildcard_host(address->host));
+  return address && (type != SettingType::kDialAddress || !is_wildcard_host(address->host));
 }
 
 // Returns why `text` is invalid for a setting that is stored as text, or nullopt if it is valid.
-[[nodiscard]] inline std::optional<std::string> why_invalid_text(const Key& key,
-                                                                 std::string_view text) {
+[[nodiscard]] inline std::optional<std::string> text_validation_error(const SettingDefinition& key,
+                                                                      std::string_view text) {
   if (text.empty() && key.may_be_empty) return std::nullopt;
   bool is_valid = !text.empty();
-  if (key.type == KeyType::kListenAddress || key.type == KeyType::kDialAddress) {
+  if (key.type == SettingType::kListenAddress || key.type == SettingType::kDialAddress) {
     is_valid = is_valid_address(key.type, text);
-  } else if (key.type == KeyType::kMemoryShare) {
-    is_valid = parse_memory_share(text, 0).has_value();
-  } else if (key.type == KeyType::kOutputLimit) {
+  } else if (key.type == SettingType::kSizeOrPercent) {
+    is_valid = parse_size_or_percent(text, 0).has_value();
+  } else if (key.type == SettingType::kOutputLimit) {
     is_valid = parse_output_limits(text).has_value();
-  } else if (key.type == KeyType::kKeyEvents) {
+  } else if (key.type == SettingType::kKeyEvents) {
     is_valid = parse_key_event_classes(text).has_value();
-  } else if (key.type == KeyType::kChoice) {
+  } else if (key.type == SettingType::kChoice) {
     is_valid = std::ranges::find(key.choices, text) != key.choices.end();
   }
   return is_valid ? std::nullopt : std::optional("must be " + valid_values_text(key));
@@ -752,14 +777,15 @@ namespace detail {
 
 }  // namespace detail
 
-inline std::optional<std::string> why_invalid(const Key& key, const Value& value) {
+inline std::optional<std::string> validation_error(const SettingDefinition& key,
+                                                   const Value& value) {
   const Value default_value = key.get(Config{});
   if (value.index() != default_value.index()) return "must be " + valid_values_text(key);
   if (const auto* number = std::get_if<std::int64_t>(&value)) {
     if (*number < key.min || *number > key.max) return "must be " + valid_values_text(key);
   }
   if (const auto* text = std::get_if<std::string>(&value))
-    return detail::why_invalid_text(key, *text);
+    return detail::text_validation_error(key, *text);
   return std::nullopt;
 }
 
@@ -777,7 +803,7 @@ namespace detail {
 
 }  // namespace detail
 
-inline std::string show(const Value& value) {
+inline std::string format_value(const Value& value) {
   if (const auto* number = std::get_if<std::int64_t>(&value)) return std::to_string(*number);
   if (const auto* boolean = std::get_if<bool>(&value)) return *boolean ? "true" : "false";
   if (const auto* text = std::get_if<std::string>(&value)) {

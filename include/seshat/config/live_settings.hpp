@@ -68,9 +68,10 @@ inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
 
 // The result of reading the configuration again.
 struct ReloadResult {
-  Config live;                              // the configuration that is in effect after the reload
-  std::vector<const config::Key*> changed;  // settings whose new values are in `live`
-  std::vector<const config::Key*> keys_needing_restart;  // settings whose new values need a restart
+  Config live;  // the configuration that is in effect after the reload
+  std::vector<const config::SettingDefinition*> changed;  // settings whose new values are in `live`
+  std::vector<const config::SettingDefinition*>
+      keys_needing_restart;  // settings whose new values need a restart
 };
 
 // Looks up a setting by name or path. Returns null if it is unknown or cannot change at run time.
@@ -85,7 +86,7 @@ namespace live_settings_detail {
 
 // Returns `limit_bytes`, raised if needed to three times the largest request; 0 (no limit) stays 0.
 // The factor 3 allows for a growing buffer, which may be twice as large as its contents.
-inline std::uint64_t raise_to_fit_request(const Config& config, std::uint64_t limit_bytes) {
+inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint64_t limit_bytes) {
   return limit_bytes == 0 ? 0 : std::max(limit_bytes, 3 * config.limits.max_request_size_bytes);
 }
 
@@ -97,9 +98,9 @@ inline std::uint64_t raise_to_fit_request(const Config& config, std::uint64_t li
   const std::uint64_t total_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
   const std::string& text = config.limits.maxmemory_clients;
   const std::uint64_t limit_bytes = text.empty()
-                                        ? memory_shares(total_mb).clients_mb << 20
-                                        : parse_memory_share(text, total_mb << 20).value_or(0);
-  return live_settings_detail::raise_to_fit_request(config, limit_bytes);
+                                        ? memory_budget(total_mb).clients_mb << 20
+                                        : parse_size_or_percent(text, total_mb << 20).value_or(0);
+  return live_settings_detail::raise_limit_to_fit_request(config, limit_bytes);
 }
 
 // Returns the limits for data that waits to be sent to one client. A hard limit for normal clients
@@ -108,21 +109,22 @@ inline std::uint64_t raise_to_fit_request(const Config& config, std::uint64_t li
   OutputLimits limits =
       parse_output_limits(config.limits.client_output_buffer_limit).value_or(OutputLimits{});
   std::uint64_t& hard_bytes = limits.normal.hard_bytes;
-  hard_bytes = live_settings_detail::raise_to_fit_request(config, hard_bytes);
+  hard_bytes = live_settings_detail::raise_limit_to_fit_request(config, hard_bytes);
   return limits;
 }
 
 // Formats a setting's value as Redis shows it: yes, no, a number or a text.
-[[nodiscard]] inline std::string show_live_setting(const LiveSetting& setting,
-                                                   const Config& config) {
-  const config::Key& key = *config::find_key(setting.path);
+[[nodiscard]] inline std::string format_live_setting(const LiveSetting& setting,
+                                                     const Config& config) {
+  const config::SettingDefinition& key = *config::find_setting(setting.path);
   const config::Value value = key.get(config);
-  if (key.type == config::KeyType::kOutputLimit) return show_output_limits(output_limits(config));
-  if (key.type == config::KeyType::kMemoryShare && std::get<std::string>(value).empty()) {
+  if (key.type == config::SettingType::kOutputLimit)
+    return format_output_limits(output_limits(config));
+  if (key.type == config::SettingType::kSizeOrPercent && std::get<std::string>(value).empty()) {
     return std::to_string(max_client_memory_bytes(config));
   }
-  if (key.type == config::KeyType::kKeyEvents) {
-    return show_key_event_classes(
+  if (key.type == config::SettingType::kKeyEvents) {
+    return format_key_event_classes(
         parse_key_event_classes(std::get<std::string>(value)).value_or(0));
   }
   if (const auto* boolean = std::get_if<bool>(&value)) return *boolean ? "yes" : "no";
@@ -144,7 +146,7 @@ inline std::uint64_t raise_to_fit_request(const Config& config, std::uint64_t li
       {"maxmemory", std::to_string(at_start.storage.memory_mb << 20)},
       {"port", address && !at_start.client.tls_only ? std::to_string(address->port) : "0"},
       {"tls-auth-clients",
-       std::get<std::string>(config::find_key("client.tls_auth_clients")->get(live))},
+       std::get<std::string>(config::find_setting("client.tls_auth_clients")->get(live))},
       {"tls-ca-cert-file", live.client.tls_ca_file},
       {"tls-cert-file", live.client.tls_cert_file},
       {"tls-key-file", live.client.tls_key_file},
@@ -152,19 +154,20 @@ inline std::uint64_t raise_to_fit_request(const Config& config, std::uint64_t li
       {"tls-protocols", "TLSv1.2 TLSv1.3"},
   };
   for (const LiveSetting& setting : kLiveSettings) {
-    settings.emplace_back(std::string(setting.name), show_live_setting(setting, live));
+    settings.emplace_back(std::string(setting.name), format_live_setting(setting, live));
   }
-  for (const config::Key& key : config::keys()) {
-    if (!key.is_secret) settings.emplace_back(std::string(key.path), config::show(key.get(live)));
+  for (const config::SettingDefinition& key : config::setting_definitions()) {
+    if (!key.is_secret)
+      settings.emplace_back(std::string(key.path), config::format_value(key.get(live)));
   }
   return settings;
 }
 
 // Returns the effective log level of each component.
 [[nodiscard]] inline LogLevels log_levels(const Config& config) {
-  const auto level_of = [&](Config::PartLevel level) {
-    if (level == Config::PartLevel::kDefault) return config.log.level;
-    return static_cast<LogLevel>(static_cast<int>(level) - 1);  // skips PartLevel::kDefault
+  const auto level_of = [&](Config::ComponentLogLevel level) {
+    if (level == Config::ComponentLogLevel::kDefault) return config.log.level;
+    return static_cast<LogLevel>(static_cast<int>(level) - 1);  // skips ComponentLogLevel::kDefault
   };
   return {level_of(config.log.server_level), level_of(config.log.node_level),
           level_of(config.log.cluster_level), level_of(config.log.peer_level)};
@@ -180,7 +183,7 @@ namespace live_settings_detail {
 
 // Returns whether a reload applies the setting `path` without a restart. A reload applies the
 // settings in kLiveSettings, cluster.dial, and the certificates and secrets.
-inline bool takes_effect_at_once(std::string_view path, bool has_same_peer_tls_mode) {
+inline bool is_reloadable(std::string_view path, bool has_same_peer_tls_mode) {
   if (find_live_setting(path) != nullptr) return true;
   if (path.starts_with("peer_tls.")) return has_same_peer_tls_mode;
   constexpr std::array<std::string_view, 7> kReloadablePaths = {"client.tls_auth_clients",
@@ -194,19 +197,20 @@ inline bool takes_effect_at_once(std::string_view path, bool has_same_peer_tls_m
 }
 
 // Parses a CONFIG SET value for the setting `key`. On an error, returns nullopt and sets `why`.
-inline std::optional<config::Value> parse(const config::Key& key, std::string_view text,
-                                          std::string& why) {
-  if (key.type == config::KeyType::kText) return std::string(text);
-  if (key.type == config::KeyType::kBoolean) {
+inline std::optional<config::Value> parse_config_set_value(const config::SettingDefinition& key,
+                                                           std::string_view text,
+                                                           std::string& why) {
+  if (key.type == config::SettingType::kText) return std::string(text);
+  if (key.type == config::SettingType::kBoolean) {
     const bool yes = equals_ignoring_case(text, "yes");
     if (yes || equals_ignoring_case(text, "no")) return yes;
     why = "argument must be 'yes' or 'no'";
     return std::nullopt;
   }
-  if (key.type != config::KeyType::kInteger) {
-    const auto problem = config::why_invalid(key, std::string(text));
+  if (key.type != config::SettingType::kInteger) {
+    const auto problem = config::validation_error(key, std::string(text));
     if (!problem) return std::string(text);
-    why = key.type == config::KeyType::kKeyEvents
+    why = key.type == config::SettingType::kKeyEvents
               ? "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."
               : "argument " + *problem;
     return std::nullopt;
@@ -233,7 +237,7 @@ inline std::string check_size_limits(const Config& before, const Config& updated
   if (std::max(key_bytes, value_bytes) > request_bytes)
     return "keys and values must fit in limits.max_request_size_bytes, " +
            std::to_string(request_bytes);
-  const std::uint64_t max_bytes = (updated.storage.memory_mb << 20) / kCopiesOfRequest;
+  const std::uint64_t max_bytes = (updated.storage.memory_mb << 20) / kRequestMemoryFactor;
   if (request_bytes <= max_bytes) return {};
   return "a request can take at most an eighth of storage.memory_mb, " + std::to_string(max_bytes) +
          " bytes";
@@ -241,7 +245,7 @@ inline std::string check_size_limits(const Config& before, const Config& updated
 
 // Returns whether a setting has this name, including secrets, which CONFIG GET does not show.
 inline bool is_known_setting(std::string_view name, const Config& config) {
-  if (config::find_key(name) != nullptr) return true;
+  if (config::find_setting(name) != nullptr) return true;
   const auto settings = all_settings(config, config);
   return std::ranges::any_of(
       settings, [&](const auto& setting) { return equals_ignoring_case(setting.first, name); });
@@ -251,13 +255,14 @@ inline bool is_known_setting(std::string_view name, const Config& config) {
 
 // Applies the reloaded configuration `updated` to the running configuration `live`, and lists the
 // changes. `before` is the result of the previous load, without the changes made by CONFIG SET.
-[[nodiscard]] inline ReloadResult merge_reloaded(const Config& at_start, const Config& before,
-                                                 const Config& updated, Config live) {
+[[nodiscard]] inline ReloadResult merge_reloaded_config(const Config& at_start,
+                                                        const Config& before, const Config& updated,
+                                                        Config live) {
   ReloadResult result{std::move(live), {}, {}};
   const bool has_same_tls_mode = at_start.has_peer_tls() == updated.has_peer_tls();
-  for (const config::Key& key : config::keys()) {
+  for (const config::SettingDefinition& key : config::setting_definitions()) {
     const config::Value value = key.get(updated);
-    if (!live_settings_detail::takes_effect_at_once(key.path, has_same_tls_mode)) {
+    if (!live_settings_detail::is_reloadable(key.path, has_same_tls_mode)) {
       if (value != key.get(at_start)) result.keys_needing_restart.push_back(&key);
     } else if (value != key.get(before)) {
       key.set(result.live, value);
@@ -289,16 +294,17 @@ inline bool is_known_setting(std::string_view name, const Config& config) {
   }
   Config changed = config;
   for (std::size_t i = 0; i < settings.size(); ++i) {
-    const config::Key& key = *config::find_key(settings[i]->path);
+    const config::SettingDefinition& key = *config::find_setting(settings[i]->path);
     std::string why;
-    auto value = live_settings_detail::parse(key, names_and_values[2 * i + 1], why);
+    auto value =
+        live_settings_detail::parse_config_set_value(key, names_and_values[2 * i + 1], why);
     if (!value) return config_set_error(names_and_values[2 * i], why);
     // Client classes that the new value does not name keep their output limits.
-    if (key.type == config::KeyType::kOutputLimit) {
+    if (key.type == config::SettingType::kOutputLimit) {
       const auto before = parse_output_limits(std::get<std::string>(key.get(config)));
       const auto updated =
           parse_output_limits(std::get<std::string>(*value), before.value_or(OutputLimits{}));
-      value = show_output_limits(updated.value_or(OutputLimits{}));
+      value = format_output_limits(updated.value_or(OutputLimits{}));
     }
     key.set(changed, *value);
   }

@@ -30,10 +30,10 @@ inline constexpr std::uint64_t kMaxMemoryMb = 1'048'576;
 
 // The memory that a request may need, as a multiple of its size. The request's data has copies in
 // the input buffer, the Raft log, the disk write buffers and the applied state.
-inline constexpr std::uint64_t kCopiesOfRequest = 8;
+inline constexpr std::uint64_t kRequestMemoryFactor = 8;
 
 // The division of a node's memory (storage.memory_mb) among its components.
-struct MemoryShares {
+struct MemoryBudget {
   // Memory for code, threads, connections to other nodes, and compactions.
   std::uint64_t program_mb = 0;
   std::uint64_t row_cache_mb = 0;
@@ -45,8 +45,8 @@ struct MemoryShares {
 };
 
 // Divides `memory_mb`, which must be at least kMinMemoryMb, among the parts of a node.
-[[nodiscard]] constexpr MemoryShares memory_shares(std::uint64_t memory_mb) {
-  MemoryShares shares;
+[[nodiscard]] constexpr MemoryBudget memory_budget(std::uint64_t memory_mb) {
+  MemoryBudget shares;
   shares.program_mb = 32;
   const std::uint64_t sixteenth_mb = (memory_mb - shares.program_mb) / 16;
   shares.row_cache_mb = std::min<std::uint64_t>(4 * sixteenth_mb, 65'536);
@@ -58,19 +58,19 @@ struct MemoryShares {
   return shares;
 }
 
-// Returns the memory that one write may use for its changes, in addition to the MemoryShares. If
+// Returns the memory that one write may use for its changes, in addition to the MemoryBudget. If
 // the write runs a script, the script may use the same amount. `setting_mb` is
 // limits.max_memory_per_write_mb; 0 derives the limit from `memory_mb`.
-[[nodiscard]] constexpr std::uint64_t write_memory_bytes(std::uint64_t memory_mb,
-                                                         std::uint64_t setting_mb) {
+[[nodiscard]] constexpr std::uint64_t max_write_memory_bytes(std::uint64_t memory_mb,
+                                                             std::uint64_t setting_mb) {
   if (setting_mb != 0) return std::max(setting_mb, kMinMemoryMb / 8) << 20;
   return std::min<std::uint64_t>(memory_mb / 8, 256) << 20;
 }
 
 // Returns the number of threads for short reads that wait for the disk. Each thread may hold one
 // megabyte plus a value of the largest size, and all threads share an eighth of `memory_mb`.
-[[nodiscard]] constexpr std::uint64_t reader_threads(std::uint64_t memory_mb,
-                                                     std::uint64_t max_value_size_bytes) {
+[[nodiscard]] constexpr std::uint64_t reader_thread_count(std::uint64_t memory_mb,
+                                                          std::uint64_t max_value_size_bytes) {
   return std::clamp<std::uint64_t>(memory_mb / 8 / (1 + (max_value_size_bytes >> 20)), 2, 16);
 }
 

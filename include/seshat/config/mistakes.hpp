@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/mistakes.hpp - explains typical mistakes in settings, flags and subcommands.
 //
-//   suggestion("lease", names)       "did you mean lease_ms?"
+//   suggest_name("lease", names)       "did you mean lease_ms?"
 //   advice_for_flag("--port")        "use --client-addr HOST:PORT, ..."
-//   advice_for_line(text, 2)         "a string needs quotes: client_addr = \"127.0.0.1:6379\""
+//   advice_for_missing_quotes(text, 2)         "a string needs quotes: client_addr = \"127.0.0.1:6379\""
 //   find_misplaced_character(text)   input on which the TOML parser would crash
 //
 // Threads: any; these are pure functions.
@@ -62,22 +62,22 @@ inline constexpr std::size_t kMaxSuggestionLength = 64;
 }
 
 // Returns "did you mean X?" if a candidate resembles `name`, or else a list of all candidates.
-[[nodiscard]] inline std::string suggestion(std::string_view name,
-                                            std::span<const std::string> candidates) {
+[[nodiscard]] inline std::string suggest_name(std::string_view name,
+                                              std::span<const std::string> candidates) {
   if (const auto best = closest_match(name, candidates)) return "did you mean " + *best + "?";
-  return "known are " + joined(candidates, ", ");
+  return "known are " + join_strings(candidates, ", ");
 }
 
 // Returns a suggestion for an unknown "section.name": the same name in another section, a similar
 // name in this section, or all names in this section.
-[[nodiscard]] inline std::string key_suggestion(std::string_view section, std::string_view name) {
+[[nodiscard]] inline std::string suggest_setting(std::string_view section, std::string_view name) {
   std::vector<std::string> in_section;
-  for (const Key& key : keys()) {
+  for (const SettingDefinition& key : setting_definitions()) {
     if (key.name() == name) return "did you mean " + std::string(key.path) + "?";
     if (key.section() == section) in_section.emplace_back(key.name());
   }
   if (section.empty()) return "no section has this key";
-  return suggestion(name, in_section);
+  return suggest_name(name, in_section);
 }
 
 inline constexpr std::string_view kBlanks = " \t\r\v\f";
@@ -97,8 +97,8 @@ inline constexpr std::string_view kBareKeyCharacters =
 
 // Returns advice if an invalid line of TOML lacks the quotes around a string. `line` counts from 1.
 // The advice never shows a secret.
-[[nodiscard]] inline std::optional<std::string> advice_for_line(std::string_view text,
-                                                                std::size_t line) {
+[[nodiscard]] inline std::optional<std::string> advice_for_missing_quotes(std::string_view text,
+                                                                          std::size_t line) {
   for (; line > 1 && !text.empty(); --line) {
     text.remove_prefix(std::min(text.find('\n'), text.size() - 1) + 1);
   }
@@ -112,7 +112,7 @@ inline constexpr std::string_view kBareKeyCharacters =
   const std::string_view name = trimmed(text.substr(0, equals));
   const std::string_view value = trimmed(text.substr(equals + 1));
   if (value.empty() || value.find_first_of("\"'") != std::string_view::npos) return std::nullopt;
-  for (const Key& key : keys()) {
+  for (const SettingDefinition& key : setting_definitions()) {
     if (key.name() != name && key.path != name) continue;
     if (!std::holds_alternative<std::string>(key.get(Config{}))) continue;
     const bool is_secret = key.is_secret || key.name() == "requirepass";
@@ -150,7 +150,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 }
 
 // Returns whether the '[' or '[[' at `start` is followed by the name of a section.
-[[nodiscard]] inline bool is_section_named(std::string_view text, std::size_t start) {
+[[nodiscard]] inline bool has_section_name(std::string_view text, std::size_t start) {
   text.remove_prefix(start + (text.substr(start).starts_with("[[") ? 2 : 1));
   text.remove_prefix(std::min(text.find_first_not_of(kBlanks), text.size()));
   return text.starts_with('"') || text.starts_with('\'') ||
@@ -181,7 +181,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
     if (c == '\n' && depth == 0) previous_char = c;
     if (c == '#' || c == '\n' || kBlanks.find(c) != std::string_view::npos) continue;
     const bool opens_section = c == '[' && depth == 0 && previous_char == '\n';
-    if (opens_section && !is_section_named(text, i)) return i;
+    if (opens_section && !has_section_name(text, i)) return i;
     if (c == '}' && (previous_char == '[' || previous_char == ',')) return i;
     if (!is_ascii(c) || is_date_without_time(text.substr(i))) return i;
     if (c == '"' || c == '\'') i = end_of_string(text, i) - 1;
@@ -193,7 +193,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 }
 
 // Returns the error message for the mistake that find_misplaced_character() found at position `at`.
-[[nodiscard]] inline std::string why_misplaced(std::string_view text, std::size_t at) {
+[[nodiscard]] inline std::string misplaced_character_error(std::string_view text, std::size_t at) {
   if (text[at] == '[') return "a section must be [name]";
   if (text[at] == '}') return "misplaced '}'";
   if (is_ascii(text[at])) return "a time must be HH:MM:SS";

@@ -5,7 +5,7 @@
 // config/credentials.hpp reads the files, and peer/credentials.hpp passes their contents to gRPC.
 // They can be replaced while a node runs: existing streams stay, new ones use the new credentials.
 //
-// Threads: PeerSecurity is a plain value; any thread may use CurrentSecurity.
+// Threads: PeerSecurity is a plain value; any thread may use ReloadablePeerSecurity.
 // Copy:    this file alone; it needs only the standard library.
 #ifndef SESHAT_CONFIG_PEER_SECURITY_HPP
 #define SESHAT_CONFIG_PEER_SECURITY_HPP
@@ -23,7 +23,7 @@ struct PeerSecurity {
   // The contents of the three PEM files for TLS. Either all three are set, or none.
   std::string certificate;
   std::string private_key;
-  std::string authority;  // the CA that signs the certificates of other nodes
+  std::string ca_certificate;  // the CA that signs the certificates of other nodes
   // The name that a peer's certificate must contain when this node connects to the peer. If empty,
   // the peer's host name is used.
   std::string server_name;
@@ -40,15 +40,15 @@ struct PeerSecurity {
 struct HttpsFiles {
   std::string certificate;  // empty: HTTP without TLS
   std::string private_key;
-  std::string authority;  // the CA of client certificates; empty: clients need no certificate
+  std::string ca_certificate;  // the CA of client certificates; empty: clients need no certificate
 
   friend bool operator==(const HttpsFiles&, const HttpsFiles&) = default;
 };
 
 // Holds the current credentials, which new streams and calls use.
-class CurrentSecurity {
+class ReloadablePeerSecurity {
  public:
-  explicit CurrentSecurity(PeerSecurity first) { set(std::move(first)); }
+  explicit ReloadablePeerSecurity(PeerSecurity first) { set(std::move(first)); }
 
   void set(PeerSecurity next) {
     auto replacement = std::make_shared<const PeerSecurity>(std::move(next));

@@ -31,32 +31,34 @@ struct ProfileSetting {
 // The minimum for the request size limit in the "applications" profile. It fits two values of the
 // maximum size. A node with much memory gets a higher limit, because client libraries send a whole
 // batch of jobs as one command or transaction.
-inline constexpr std::uint64_t kMinApplicationRequestBytes = 32U << 20;
+inline constexpr std::uint64_t kMinProfileRequestLimitBytes = 32U << 20;
 // Returns the default request size limit of the "applications" profile: 1/16 of the memory, but
 // between 32 and 256 MB.
-[[nodiscard]] constexpr std::uint64_t application_request_bytes(std::uint64_t memory_mb) {
-  return std::clamp<std::uint64_t>((memory_mb / 16) << 20, kMinApplicationRequestBytes, 256U << 20);
+[[nodiscard]] constexpr std::uint64_t profile_request_limit_bytes(std::uint64_t memory_mb) {
+  return std::clamp<std::uint64_t>((memory_mb / 16) << 20, kMinProfileRequestLimitBytes,
+                                   256U << 20);
 }
 
 // The settings of the "applications" profile. They also determine the size limit for a
 // transaction's replies (client_limits()) and the minimum memory for clients
 // (max_client_memory_bytes()).
-inline constexpr auto kApplicationSettings = std::to_array<ProfileSetting>({
+inline constexpr auto kApplicationsProfile = std::to_array<ProfileSetting>({
     {"client.on_follower", 0, "auto"},
     {"client.on_unknown_outcome", 0, "disconnect"},
     {"limits.max_key_size_bytes", 8U << 10},
     {"limits.max_value_size_bytes", 16U << 20},
-    {"limits.max_request_size_bytes", kMinApplicationRequestBytes},
+    {"limits.max_request_size_bytes", kMinProfileRequestLimitBytes},
     {"limits.max_steps_per_write", 6'000'000'000},
 });
 
 // Returns an error detail with the name and value of an exceeded limit. The text suggests the
 // "applications" profile if the profile would raise the limit:
 //   limits.max_key_size_bytes is 256; node.profile = "applications" raises it to 8192
-[[nodiscard]] inline std::string explain_limit(std::string_view path, std::uint64_t limit) {
+[[nodiscard]] inline std::string describe_exceeded_limit(std::string_view path,
+                                                         std::uint64_t limit) {
   std::string text = std::string(path) + " is " + std::to_string(limit);
-  const auto raised = std::ranges::find(kApplicationSettings, path, &ProfileSetting::path);
-  if (raised == kApplicationSettings.end() || raised->number <= limit) return text;
+  const auto raised = std::ranges::find(kApplicationsProfile, path, &ProfileSetting::path);
+  if (raised == kApplicationsProfile.end() || raised->number <= limit) return text;
   return text + "; node.profile = \"applications\" raises it to " + std::to_string(raised->number);
 }
 

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/rules.hpp - rules between settings, and defaults that depend on others.
 //
-//   broken_rules(config, given)         all violated rules, as errors and warnings
-//   fill_profile(config, given)         the settings that node.profile changes
-//   fill_memory_shares(config, given)   sizes of caches and logs that follow from storage.memory_mb
-//   fill_derived(config, host)          addresses and members that follow from other settings
+//   find_rule_violations(config, given)         all violated rules, as errors and warnings
+//   apply_profile(config, given)         the settings that node.profile changes
+//   derive_memory_settings(config, given)   sizes of caches and logs that follow from storage.memory_mb
+//   fill_derived_settings(config, host)          addresses and members that follow from other settings
 //
 // A configuration without errors is safe to run: a lease ends before votes can be given again, no
 // election starts between two heartbeats, and every node is a member.
@@ -34,7 +34,7 @@
 namespace seshat::config {
 
 // An error or warning from validating the settings.
-struct BrokenRule {
+struct RuleViolation {
   enum class Severity : std::uint8_t { kError, kWarning };
   Severity severity = Severity::kError;
   std::string key;  // path of the setting to change, such as "cluster.initial_members[2].addr"
@@ -74,7 +74,7 @@ inline constexpr auto kRatioRules = std::to_array<RatioRule>({
 
 namespace detail {
 
-using Severity = BrokenRule::Severity;
+using Severity = RuleViolation::Severity;
 
 // Returns whether two addresses conflict, so that one machine can't listen on both.
 inline bool addresses_conflict(const HostPort& a, const HostPort& b) {
@@ -86,7 +86,7 @@ inline bool addresses_conflict(const HostPort& a, const HostPort& b) {
 
 // Returns why `secret` is not acceptable as a cluster's shared secret, or nullopt if it is valid.
 // The error text never contains the secret.
-[[nodiscard]] inline std::optional<std::string> secret_error(std::string_view secret) {
+[[nodiscard]] inline std::optional<std::string> secret_validation_error(std::string_view secret) {
   constexpr std::size_t kMinSizeBytes = 16;
   constexpr std::size_t kMaxSizeBytes = 512;
   if (secret.find(' ') != std::string_view::npos) {
@@ -108,21 +108,22 @@ namespace detail {
 
 // Returns how much of storage.memory_mb is assigned to uses other than the row cache.
 [[nodiscard]] inline std::uint64_t memory_without_row_cache_mb(const Config& config) {
-  const MemoryShares shares = memory_shares(config.storage.memory_mb);
+  const MemoryBudget shares = memory_budget(config.storage.memory_mb);
   return shares.program_mb + shares.write_buffers_mb + shares.write_behind_mb + shares.clients_mb +
          config.storage.block_cache_mb + config.limits.max_memory_per_raft_log_mb;
 }
 
 // Collects violated rules. Each check_ function covers one subject.
-class RuleCheck {
+class ConfigValidator {
  public:
-  RuleCheck(const Config& config, const GivenKeys& given) : config_(config), given_keys_(given) {}
+  ConfigValidator(const Config& config, const GivenKeys& given)
+      : config_(config), explicitly_set_keys_(given) {}
 
   // Checks all rules, and returns those that the configuration violates.
-  [[nodiscard]] std::vector<BrokenRule> run() {
+  [[nodiscard]] std::vector<RuleViolation> run() {
     for (const RatioRule& limit : kRatioRules) check_ratio_rule(limit);
-    check_profile();
-    check_joining();
+    check_profile_overrides();
+    check_join_settings();
     check_ports();
     check_unprotected_port();
     check_http();
@@ -132,77 +133,81 @@ class RuleCheck {
     check_secret();
     check_member_count();
     check_replication_factor();
-    if (config_.node.zone.size() > 64) error("node.zone", "", "must have at most 64 bytes");
+    if (config_.node.zone.size() > 64) add_error("node.zone", "", "must have at most 64 bytes");
     check_members_are_unique();
     check_node_is_member();
     check_dial_addresses();
     check_memory();
     check_request_size();
-    return std::move(broken_rules_);
+    return std::move(violations_);
   }
 
  private:
-  void add(Severity severity, std::string key, std::string related_key, std::string value,
-           std::string what) {
-    broken_rules_.push_back(
+  void add_violation(Severity severity, std::string key, std::string related_key, std::string value,
+                     std::string what) {
+    violations_.push_back(
         {severity, std::move(key), std::move(related_key), std::move(value), std::move(what)});
   }
-  void error(std::string_view key, std::string_view related_key, std::string what) {
-    add(Severity::kError, std::string(key), std::string(related_key), display_value(key),
-        std::move(what));
+  void add_error(std::string_view key, std::string_view related_key, std::string what) {
+    add_violation(Severity::kError, std::string(key), std::string(related_key), display_value(key),
+                  std::move(what));
   }
-  void warn(std::string_view key, std::string_view related_key, std::string what) {
-    add(Severity::kWarning, std::string(key), std::string(related_key), display_value(key),
-        std::move(what));
+  void add_warning(std::string_view key, std::string_view related_key, std::string what) {
+    add_violation(Severity::kWarning, std::string(key), std::string(related_key),
+                  display_value(key), std::move(what));
   }
   // Returns a setting's value for an error message. Returns "" for secrets, and for member lists,
   // which are too long.
   [[nodiscard]] std::string display_value(std::string_view path) const {
-    const Key& key = *find_key(path);
-    return key.is_secret || key.type == KeyType::kMembers ? "" : show(key.get(config_));
+    const SettingDefinition& key = *find_setting(path);
+    return key.is_secret || key.type == SettingType::kMembers ? "" : format_value(key.get(config_));
   }
 
   // Returns the value of the integer setting `path`.
-  [[nodiscard]] std::int64_t number(std::string_view path) const {
-    return std::get<std::int64_t>(find_key(path)->get(config_));
+  [[nodiscard]] std::int64_t integer_value(std::string_view path) const {
+    return std::get<std::int64_t>(find_setting(path)->get(config_));
   }
 
   // Returns the path of a member's field, such as "cluster.initial_members[2].addr".
-  [[nodiscard]] static std::string member_key(std::size_t position, std::string_view field) {
+  [[nodiscard]] static std::string member_field_path(std::size_t position, std::string_view field) {
     return "cluster.initial_members[" + std::to_string(position) + "]." + std::string(field);
   }
 
   [[nodiscard]] bool is_set_by_profile(std::string_view path) const {
-    return config_.node.profile == Config::Profile::kApplications && !given_keys_.contains(path) &&
-           std::ranges::count(kApplicationSettings, path, &ProfileSetting::path) != 0;
+    return config_.node.profile == Config::Profile::kApplications &&
+           !explicitly_set_keys_.contains(path) &&
+           std::ranges::count(kApplicationsProfile, path, &ProfileSetting::path) != 0;
   }
 
   void check_ratio_rule(const RatioRule& limit) {
-    const std::int64_t left = number(limit.left);
+    const std::int64_t left = integer_value(limit.left);
     // This cannot overflow with the ranges of the settings in kRatioRules.
-    const std::int64_t bound = number(limit.right) * limit.percent / 100;
+    const std::int64_t bound = integer_value(limit.right) * limit.percent / 100;
     if (left < bound || (left == bound && !limit.is_strict)) return;
     std::string what = limit.is_strict ? "must be less than " : "must be at most ";
     if (limit.percent != 100) what += "0." + std::to_string(limit.percent) + " of ";
-    what += std::string(find_key(limit.right)->name()) + " (" + std::to_string(bound) + " here)";
+    what +=
+        std::string(find_setting(limit.right)->name()) + " (" + std::to_string(bound) + " here)";
     if (is_set_by_profile(limit.left)) what += "; node.profile has set this value";
-    error(limit.left, limit.right, std::move(what));
+    add_error(limit.left, limit.right, std::move(what));
   }
 
   // Warns if an explicit setting undoes node.profile, by lowering a limit or by restoring a
   // default. This happens after upgrades, because the configuration files of earlier packages list
   // all defaults explicitly.
-  void check_profile() {
+  void check_profile_overrides() {
     if (config_.node.profile != Config::Profile::kApplications) return;
-    for (const ProfileSetting& setting : kApplicationSettings) {
-      if (!given_keys_.contains(setting.path)) continue;
-      const Key& key = *find_key(setting.path);
-      const bool cancels = setting.choice.empty() ? std::cmp_less(number(key.path), setting.number)
-                                                  : key.get(config_) == key.get(Config{});
+    for (const ProfileSetting& setting : kApplicationsProfile) {
+      if (!explicitly_set_keys_.contains(setting.path)) continue;
+      const SettingDefinition& key = *find_setting(setting.path);
+      const bool cancels = setting.choice.empty()
+                               ? std::cmp_less(integer_value(key.path), setting.number)
+                               : key.get(config_) == key.get(Config{});
       if (!cancels) continue;
-      warn(key.path, "node.profile",
-           "cancels node.profile = \"applications\", which sets " + show(value_of(setting)) +
-               "; remove this setting to use the value of the profile");
+      add_warning(key.path, "node.profile",
+                  "cancels node.profile = \"applications\", which sets " +
+                      format_value(value_of(setting)) +
+                      "; remove this setting to use the value of the profile");
     }
   }
 
@@ -210,10 +215,10 @@ class RuleCheck {
     const Config::Storage& storage = config_.storage;
     const std::string total_key = "storage.memory_mb";
     const std::uint64_t machine_mb = machine_memory_bytes() >> 20;
-    if (given_keys_.contains(total_key) && storage.memory_mb > machine_mb) {
-      warn(total_key, "",
-           "is more than the memory of this machine or control group, " +
-               std::to_string(machine_mb) + " MB");
+    if (explicitly_set_keys_.contains(total_key) && storage.memory_mb > machine_mb) {
+      add_warning(total_key, "",
+                  "is more than the memory of this machine or control group, " +
+                      std::to_string(machine_mb) + " MB");
     }
     const std::uint64_t needed_mb = memory_without_row_cache_mb(config_) + storage.row_cache_mb;
     if (needed_mb <= storage.memory_mb) return;
@@ -221,59 +226,63 @@ class RuleCheck {
     std::string given;
     for (const char* key :
          {"storage.row_cache_mb", "storage.block_cache_mb", "limits.max_memory_per_raft_log_mb"}) {
-      parts += std::string(key) + " = " + show(find_key(key)->get(config_)) + ", ";
-      if (given_keys_.contains(key)) given = key;
+      parts += std::string(key) + " = " + format_value(find_setting(key)->get(config_)) + ", ";
+      if (explicitly_set_keys_.contains(key)) given = key;
     }
-    error(total_key, given,
-          "must be at least " + std::to_string(needed_mb) + " for everything in it: " + parts +
-              "and fixed parts of the node. Lower one of these, or raise this one");
+    add_error(total_key, given,
+              "must be at least " + std::to_string(needed_mb) + " for everything in it: " + parts +
+                  "and fixed parts of the node. Lower one of these, or raise this one");
   }
 
   void check_request_size() {
     const std::uint64_t size_bytes = config_.limits.max_request_size_bytes;
-    const std::uint64_t needed_mb = (kCopiesOfRequest * size_bytes) >> 20;
+    const std::uint64_t needed_mb = (kRequestMemoryFactor * size_bytes) >> 20;
     if (needed_mb <= config_.storage.memory_mb) return;
-    error(
+    add_error(
         "limits.max_request_size_bytes", "storage.memory_mb",
-        "is too large for this node: a request takes up to " + std::to_string(kCopiesOfRequest) +
+        "is too large for this node: a request takes up to " +
+            std::to_string(kRequestMemoryFactor) +
             " times its size in memory while it is stored. Lower it, or set storage.memory_mb to " +
             std::to_string(needed_mb) + " or more (" + std::to_string(config_.storage.memory_mb) +
             " here)");
   }
 
   // Checks that the node is configured either to create a cluster or to join one, but not both.
-  void check_joining() {
+  void check_join_settings() {
     const Config::Cluster& cluster = config_.cluster;
     const std::string join_key = "cluster.join_addr";
     if (cluster.auto_join && (cluster.initial_members.empty() || !config_.listens_for_peers()))
-      error("cluster.auto_join", "cluster.initial_members",
-            "needs cluster.initial_members and node.internal_addr, and no join_addr");
-    if (!config_.joins()) {
+      add_error("cluster.auto_join", "cluster.initial_members",
+                "needs cluster.initial_members and node.internal_addr, and no join_addr");
+    if (!config_.has_join_address()) {
       if (cluster.bootstrap) return;
-      return error("cluster.bootstrap", join_key,
-                   "must be true for a node that starts a cluster; one that joins a cluster needs "
-                   "cluster.join_addr, the address of a member");
+      return add_error(
+          "cluster.bootstrap", join_key,
+          "must be true for a node that starts a cluster; one that joins a cluster needs "
+          "cluster.join_addr, the address of a member");
     }
-    if (cluster.bootstrap && given_keys_.contains("cluster.bootstrap")) {
-      error("cluster.bootstrap", join_key,
-            "must be false, or not set, for a node that joins a cluster (join_addr is set)");
+    if (cluster.bootstrap && explicitly_set_keys_.contains("cluster.bootstrap")) {
+      add_error("cluster.bootstrap", join_key,
+                "must be false, or not set, for a node that joins a cluster (join_addr is set)");
     }
     if (!cluster.initial_members.empty()) {
-      error("cluster.initial_members", join_key,
-            "must not be set for a node that joins a cluster (join_addr is set)");
+      add_error("cluster.initial_members", join_key,
+                "must not be set for a node that joins a cluster (join_addr is set)");
     }
-    if (!given_keys_.contains("node.id")) {
-      warn("node.id", join_key,
-           "this is the default, which another member probably uses; a node that joins needs an "
-           "unused id");
+    if (!explicitly_set_keys_.contains("node.id")) {
+      add_warning(
+          "node.id", join_key,
+          "this is the default, which another member probably uses; a node that joins needs an "
+          "unused id");
     }
     if (!config_.listens_for_peers()) {
-      error("node.internal_addr", join_key,
-            "must be set for a node that joins a cluster, so that the members can connect to it");
+      add_error(
+          "node.internal_addr", join_key,
+          "must be set for a node that joins a cluster, so that the members can connect to it");
     }
     if (cluster.join_addr == config_.node.internal_addr ||
         cluster.join_addr == config_.node.advertise_addr) {
-      error(join_key, "node.internal_addr", "must be the address of another node");
+      add_error(join_key, "node.internal_addr", "must be the address of another node");
     }
   }
 
@@ -282,14 +291,14 @@ class RuleCheck {
     const auto peers = split_address(config_.node.internal_addr);
     if (!peers) {
       if (!config_.node.advertise_addr.empty()) {
-        error("node.advertise_addr", "node.internal_addr",
-              "has no effect without a port for other nodes; set node.internal_addr");
+        add_error("node.advertise_addr", "node.internal_addr",
+                  "has no effect without a port for other nodes; set node.internal_addr");
       }
       return;
     }
     if (clients && addresses_conflict(*clients, *peers)) {
-      error("node.internal_addr", "node.client_addr",
-            "must differ from the port of node.client_addr (" + config_.node.client_addr + ")");
+      add_error("node.internal_addr", "node.client_addr",
+                "must differ from the port of node.client_addr (" + config_.node.client_addr + ")");
     }
   }
 
@@ -301,11 +310,12 @@ class RuleCheck {
     const bool wants_certificate =
         config_.client.tls_only && config_.client.tls_auth_clients == Config::TlsAuthClients::kYes;
     if (wants_certificate && !is_protected) return;
-    warn("node.client_addr", "client.requirepass",
-         is_protected ? "without a password, only clients on this machine are served: set "
-                        "client.requirepass, or client.protected_mode = false in a private network"
-                      : "anyone who can reach this address can read and write all data: set a "
-                        "password (client.requirepass)");
+    add_warning("node.client_addr", "client.requirepass",
+                is_protected
+                    ? "without a password, only clients on this machine are served: set "
+                      "client.requirepass, or client.protected_mode = false in a private network"
+                    : "anyone who can reach this address can read and write all data: set a "
+                      "password (client.requirepass)");
   }
 
   void check_http() {
@@ -313,40 +323,43 @@ class RuleCheck {
     const auto http = split_address(config_.admin.http_addr);
     if (!http) return;
     if (!kHasHttp) {
-      if (!given_keys_.contains(key)) return;
-      return error(key, "",
-                   "has no effect, because this seshat was built without libmicrohttpd: install it "
-                   "(`make deps`) and build again, or set \"\"");
+      if (!explicitly_set_keys_.contains(key)) return;
+      return add_error(
+          key, "",
+          "has no effect, because this seshat was built without libmicrohttpd: install it "
+          "(`make deps`) and build again, or set \"\"");
     }
     for (const char* other : {"node.client_addr", "node.internal_addr"}) {
-      const auto taken = split_address(std::get<std::string>(find_key(other)->get(config_)));
+      const auto taken = split_address(std::get<std::string>(find_setting(other)->get(config_)));
       if (!taken || !addresses_conflict(*taken, *http)) continue;
-      error(key, other, "must differ from the port of " + std::string(other));
+      add_error(key, other, "must differ from the port of " + std::string(other));
     }
     const bool wants_certificate =
         config_.admin.tls && config_.client.tls_auth_clients == Config::TlsAuthClients::kYes;
     if (is_loopback_host(http->host) || wants_certificate || !config_.client.requirepass.empty()) {
       return;
     }
-    warn(key, "client.requirepass",
-         "the metrics are readable without a password: set client.requirepass, or keep the port in "
-         "a "
-         "private network");
+    add_warning(
+        key, "client.requirepass",
+        "the metrics are readable without a password: set client.requirepass, or keep the port in "
+        "a "
+        "private network");
   }
 
   // Validates the settings of the section `sql`.
   void check_sql() {
     if (const auto parsed = parse_sql_settings(config_.sql.settings); !parsed) {
-      error("sql.settings", "", parsed.error().text);
+      add_error("sql.settings", "", parsed.error().text);
     }
     if (!config_.sql.enabled) {
-      if (given_keys_.contains("sql.addr") && !given_keys_.contains("sql.enabled")) {
-        warn("sql.addr", "sql.enabled", "has no effect without sql.enabled = true");
+      if (explicitly_set_keys_.contains("sql.addr") &&
+          !explicitly_set_keys_.contains("sql.enabled")) {
+        add_warning("sql.addr", "sql.enabled", "has no effect without sql.enabled = true");
       }
       return;
     }
     const auto address_of = [&](std::string_view key) {
-      return split_address(std::get<std::string>(find_key(key)->get(config_)));
+      return split_address(std::get<std::string>(find_setting(key)->get(config_)));
     };
     std::vector<std::string> others = {"node.client_addr", "node.internal_addr", "admin.http_addr"};
     for (const char* key : {"sql.addr", "sql.replica_addr"}) {
@@ -354,7 +367,7 @@ class RuleCheck {
       for (const std::string& other : others) {
         const auto taken = address_of(other);
         if (own && taken && addresses_conflict(*own, *taken)) {
-          error(key, other, "must differ from the port of " + other);
+          add_error(key, other, "must differ from the port of " + other);
         }
       }
       others.emplace_back(key);
@@ -366,12 +379,12 @@ class RuleCheck {
     const Config::Client& client = config_.client;
     const std::string port_key = "client.tls_port";
     if (client.tls_port == 0 && client.tls_only) {
-      error("client.tls_only", port_key, "needs a TLS port: set client.tls_port");
+      add_error("client.tls_only", port_key, "needs a TLS port: set client.tls_port");
     }
     if (!config_.has_redis_or_http_tls() && !config_.has_sql_tls()) {
       for (const char* key : {"client.tls_cert_file", "client.tls_key_file"}) {
-        if (!given_keys_.contains(key)) continue;
-        warn(key, port_key, "has no effect without a TLS port: set client.tls_port");
+        if (!explicitly_set_keys_.contains(key)) continue;
+        add_warning(key, port_key, "has no effect without a TLS port: set client.tls_port");
       }
       return;
     }
@@ -380,17 +393,17 @@ class RuleCheck {
     if (client.tls_port != 0) check_tls_port();
     const std::string why = ", because " + user + " is set";
     if (client.tls_cert_file.empty()) {
-      error("client.tls_cert_file", user, "must name the certificate of this node" + why);
+      add_error("client.tls_cert_file", user, "must name the certificate of this node" + why);
     }
     if (client.tls_key_file.empty()) {
-      error("client.tls_key_file", user,
-            "must name the private key of this node's certificate" + why);
+      add_error("client.tls_key_file", user,
+                "must name the private key of this node's certificate" + why);
     }
     if (!config_.has_redis_or_http_tls()) return;
     if (client.tls_auth_clients != Config::TlsAuthClients::kNo && client.tls_ca_file.empty()) {
-      error("client.tls_ca_file", user,
-            "must name the authority that signs client certificates. To serve clients without "
-            "certificates, set client.tls_auth_clients = \"no\"");
+      add_error("client.tls_ca_file", user,
+                "must name the authority that signs client certificates. To serve clients without "
+                "certificates, set client.tls_auth_clients = \"no\"");
     }
   }
 
@@ -399,7 +412,7 @@ class RuleCheck {
     const auto clients = split_address(config_.node.client_addr);
     const auto peers = split_address(config_.node.internal_addr);
     const auto add_taken = [&](const std::string& by, const std::string& addr) {
-      error("client.tls_port", by, "must differ from the port of " + by + " (" + addr + ")");
+      add_error("client.tls_port", by, "must differ from the port of " + by + " (" + addr + ")");
     };
     if (clients && clients->port == port && !config_.client.tls_only) {
       add_taken("node.client_addr", config_.node.client_addr);
@@ -411,18 +424,19 @@ class RuleCheck {
   }
 
   void check_peer_tls() {
-    constexpr std::array kFiles = {"peer_tls.cert_file", "peer_tls.key_file", "peer_tls.ca_file"};
+    constexpr std::array kTlsFileSettings = {"peer_tls.cert_file", "peer_tls.key_file",
+                                             "peer_tls.ca_file"};
     const auto is_set = [&](const std::string& key) {
-      return !std::get<std::string>(find_key(key)->get(config_)).empty();
+      return !std::get<std::string>(find_setting(key)->get(config_)).empty();
     };
     std::string given = is_set("peer_tls.server_name") ? "peer_tls.server_name" : "";
-    for (const char* key : kFiles) {
+    for (const char* key : kTlsFileSettings) {
       if (is_set(key)) given = key;
     }
     if (given.empty()) return;
-    for (const char* key : kFiles) {
+    for (const char* key : kTlsFileSettings) {
       if (is_set(key)) continue;
-      error(key, given, "must be set: TLS between nodes needs cert_file, key_file and ca_file");
+      add_error(key, given, "must be set: TLS between nodes needs cert_file, key_file and ca_file");
     }
   }
 
@@ -430,30 +444,32 @@ class RuleCheck {
     const std::string& secret = config_.cluster.secret;
     if (secret.empty()) return;
     if (!config_.cluster.secret_file.empty()) {
-      error("cluster.secret", "cluster.secret_file",
-            "must not be set together with cluster.secret_file");
+      add_error("cluster.secret", "cluster.secret_file",
+                "must not be set together with cluster.secret_file");
     }
-    if (const auto why = secret_error(secret)) error("cluster.secret", "", *why);
+    if (const auto why = secret_validation_error(secret)) add_error("cluster.secret", "", *why);
   }
 
   void check_member_count() {
     const std::string key = "cluster.initial_members";
     const std::size_t count = config_.cluster.initial_members.size();
     const std::string members = std::to_string(count) + (count == 1 ? " member" : " members");
-    if (config_.joins()) return;  // check_joining() rejects any initial_members
+    if (config_.has_join_address()) return;  // check_join_settings() rejects any initial_members
     if (count == 1) {
-      warn(key, "",
-           members + " is for development only, because a failure stops the cluster; use 3 or 5");
+      add_warning(
+          key, "",
+          members + " is for development only, because a failure stops the cluster; use 3 or 5");
     } else if (count == 2) {
-      error(key, "", members + " cannot tolerate a failure; use 3 or more, or 1 for development");
+      add_error(key, "",
+                members + " cannot tolerate a failure; use 3 or more, or 1 for development");
     } else if (count > 0 && count % 2 == 0) {
-      warn(key, "",
-           members + " tolerate no more failures than " + std::to_string(count - 1) +
-               "; an odd number is better");
+      add_warning(key, "",
+                  members + " tolerate no more failures than " + std::to_string(count - 1) +
+                      "; an odd number is better");
     }
-    if (count > 1 && !config_.joins() && !config_.listens_for_peers()) {
-      error("node.internal_addr", key,
-            "must be set to the host:port that the other members connect to");
+    if (count > 1 && !config_.has_join_address() && !config_.listens_for_peers()) {
+      add_error("node.internal_addr", key,
+                "must be set to the host:port that the other members connect to");
     }
   }
 
@@ -462,12 +478,12 @@ class RuleCheck {
     const std::uint64_t factor = config_.cluster.replication_factor;
     const std::size_t count = config_.cluster.initial_members.size();
     if (factor % 2 == 0) {
-      error(key, "",
-            "must be odd: " + std::to_string(factor - 1) + " or " + std::to_string(factor + 1));
-    } else if (count > 1 && factor > count && given_keys_.contains(key)) {
-      warn(key, "cluster.initial_members",
-           "more than the number of initial_members (" + std::to_string(count) +
-               " here): there is only one copy per member");
+      add_error(key, "",
+                "must be odd: " + std::to_string(factor - 1) + " or " + std::to_string(factor + 1));
+    } else if (count > 1 && factor > count && explicitly_set_keys_.contains(key)) {
+      add_warning(key, "cluster.initial_members",
+                  "more than the number of initial_members (" + std::to_string(count) +
+                      " here): there is only one copy per member");
     }
   }
 
@@ -476,27 +492,27 @@ class RuleCheck {
     for (std::size_t i = 1; i < members.size(); ++i) {
       const auto earlier = std::span(members).first(i);
       if (std::ranges::count(earlier, members[i].id, &Config::Member::id) != 0) {
-        add(Severity::kError, member_key(i, "id"), "", std::to_string(members[i].id),
-            "must be different for each member");
+        add_violation(Severity::kError, member_field_path(i, "id"), "",
+                      std::to_string(members[i].id), "must be different for each member");
       }
       if (std::ranges::count(earlier, members[i].addr, &Config::Member::addr) != 0) {
-        add(Severity::kError, member_key(i, "addr"), "", show(members[i].addr),
-            "must be different for each member");
+        add_violation(Severity::kError, member_field_path(i, "addr"), "",
+                      format_value(members[i].addr), "must be different for each member");
       }
     }
   }
 
   void check_node_is_member() {
     const std::vector<Config::Member>& members = config_.cluster.initial_members;
-    if (members.empty() || config_.joins() || config_.cluster.auto_join) return;
+    if (members.empty() || config_.has_join_address() || config_.cluster.auto_join) return;
     if (std::ranges::count(members, config_.node.id, &Config::Member::id) != 0) return;
     std::string ids;
     for (const Config::Member& member : members) {
       if (!ids.empty()) ids += ", ";
       ids += std::to_string(member.id);
     }
-    error("node.id", "cluster.initial_members",
-          "must be the id of one of initial_members (" + ids + ")");
+    add_error("node.id", "cluster.initial_members",
+              "must be the id of one of initial_members (" + ids + ")");
   }
 
   void check_dial_addresses() {
@@ -504,34 +520,36 @@ class RuleCheck {
     for (const auto& [id, address] : config_.cluster.dial) {
       const std::string key = "cluster.dial[" + std::to_string(id) + "]";
       if (id == config_.node.id) {
-        add(Severity::kError, key, "node.id", show(address),
-            "must name another member, not this node");
-      } else if (!config_.joins() && std::ranges::count(members, id, &Config::Member::id) == 0) {
-        add(Severity::kWarning, key, "cluster.initial_members", show(address),
+        add_violation(Severity::kError, key, "node.id", format_value(address),
+                      "must name another member, not this node");
+      } else if (!config_.has_join_address() &&
+                 std::ranges::count(members, id, &Config::Member::id) == 0) {
+        add_violation(
+            Severity::kWarning, key, "cluster.initial_members", format_value(address),
             "no member in initial_members has this id; it is used if such a node joins later");
       }
     }
   }
 
   const Config& config_;
-  const GivenKeys& given_keys_;
-  std::vector<BrokenRule> broken_rules_;
+  const GivenKeys& explicitly_set_keys_;
+  std::vector<RuleViolation> violations_;
 };
 
 }  // namespace detail
 
 // Applies the settings of node.profile, except those that were set explicitly. Returns the paths of
 // the settings that it changed.
-inline std::vector<std::string_view> fill_profile(Config& config, const GivenKeys& given) {
+inline std::vector<std::string_view> apply_profile(Config& config, const GivenKeys& given) {
   std::vector<std::string_view> changed;
   if (config.node.profile != Config::Profile::kApplications) return changed;
-  for (const ProfileSetting& setting : kApplicationSettings) {
+  for (const ProfileSetting& setting : kApplicationsProfile) {
     if (given.contains(setting.path)) continue;
-    find_key(setting.path)->set(config, detail::value_of(setting));
+    find_setting(setting.path)->set(config, detail::value_of(setting));
     changed.push_back(setting.path);
   }
   if (!given.contains("limits.max_request_size_bytes")) {
-    config.limits.max_request_size_bytes = application_request_bytes(config.storage.memory_mb);
+    config.limits.max_request_size_bytes = profile_request_limit_bytes(config.storage.memory_mb);
     config.limits.has_automatic_request_size = true;
   }
   return changed;
@@ -541,22 +559,23 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
 // were set explicitly. If storage.memory_mb has its default, explicit sizes that do not fit are
 // lowered, so that old configurations still work on small machines. Returns a warning for each
 // lowered size.
-[[nodiscard]] inline std::vector<BrokenRule> fill_memory_shares(Config& config,
-                                                                const GivenKeys& given) {
+[[nodiscard]] inline std::vector<RuleViolation> derive_memory_settings(Config& config,
+                                                                       const GivenKeys& given) {
   const std::uint64_t memory_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
-  const MemoryShares shares = memory_shares(memory_mb);
+  const MemoryBudget shares = memory_budget(memory_mb);
   // A memory setting that defaults to a share of storage.memory_mb.
-  struct Share {
+  struct MemorySetting {
     std::string_view key;
     std::uint64_t& value_mb;
     std::uint64_t default_mb;
   };
-  const Share block_cache{"storage.block_cache_mb", config.storage.block_cache_mb,
-                          shares.block_cache_mb};
-  const Share raft_log{"limits.max_memory_per_raft_log_mb",
-                       config.limits.max_memory_per_raft_log_mb, shares.raft_log_mb};
-  const Share row_cache{"storage.row_cache_mb", config.storage.row_cache_mb, shares.row_cache_mb};
-  for (const Share& share : {block_cache, raft_log}) {
+  const MemorySetting block_cache{"storage.block_cache_mb", config.storage.block_cache_mb,
+                                  shares.block_cache_mb};
+  const MemorySetting raft_log{"limits.max_memory_per_raft_log_mb",
+                               config.limits.max_memory_per_raft_log_mb, shares.raft_log_mb};
+  const MemorySetting row_cache{"storage.row_cache_mb", config.storage.row_cache_mb,
+                                shares.row_cache_mb};
+  for (const MemorySetting& share : {block_cache, raft_log}) {
     if (!given.contains(share.key)) share.value_mb = share.default_mb;
   }
   // If the row cache is set above its default size, shrink the block cache, but not below 256 MB.
@@ -571,15 +590,15 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
     const std::uint64_t others_mb = detail::memory_without_row_cache_mb(config);
     row_cache.value_mb = std::min(shares.row_cache_mb, memory_mb - std::min(memory_mb, others_mb));
   }
-  std::vector<BrokenRule> warnings;
+  std::vector<RuleViolation> warnings;
   const bool fits = detail::memory_without_row_cache_mb(config) + row_cache.value_mb <= memory_mb;
   if (fits || given.contains("storage.memory_mb")) return warnings;
-  for (const Share& share : {row_cache, block_cache, raft_log}) {
+  for (const MemorySetting& share : {row_cache, block_cache, raft_log}) {
     const std::uint64_t set_mb = share.value_mb;
     share.value_mb =
         given.contains(share.key) ? std::min(set_mb, share.default_mb) : share.default_mb;
     if (share.value_mb >= set_mb) continue;
-    warnings.push_back({BrokenRule::Severity::kWarning, std::string(share.key), "",
+    warnings.push_back({RuleViolation::Severity::kWarning, std::string(share.key), "",
                         std::to_string(set_mb),
                         "does not fit into the memory of this node, " + std::to_string(memory_mb) +
                             " MB: " + std::to_string(share.value_mb) +
@@ -588,11 +607,11 @@ inline std::vector<std::string_view> fill_profile(Config& config, const GivenKey
   return warnings;
 }
 
-// Returns all rules that `config` violates. Each single value must have passed why_invalid(). Call
-// this function before fill_derived().
-[[nodiscard]] inline std::vector<BrokenRule> broken_rules(const Config& config,
-                                                          const GivenKeys& given) {
-  return detail::RuleCheck(config, given).run();
+// Returns all rules that `config` violates. Each single value must have passed validation_error(). Call
+// this function before fill_derived_settings().
+[[nodiscard]] inline std::vector<RuleViolation> find_rule_violations(const Config& config,
+                                                                     const GivenKeys& given) {
+  return detail::ConfigValidator(config, given).run();
 }
 
 namespace detail {
@@ -614,7 +633,7 @@ namespace detail {
 //   tls_advertise_port     tls_port
 //   advertise_http_addr    http_addr; instead of a wildcard host, that of advertise_client_addr
 // A wildcard host is replaced by `host_name`, because nobody can connect to 0.0.0.0.
-inline void fill_derived(Config& config, std::string_view host_name) {
+inline void fill_derived_settings(Config& config, std::string_view host_name) {
   Config::Node& node = config.node;
   std::vector<Config::Member>& members = config.cluster.initial_members;
   const auto self = std::ranges::find(members, node.id, &Config::Member::id);
@@ -643,7 +662,7 @@ inline void fill_derived(Config& config, std::string_view host_name) {
     admin.advertise_http_addr =
         detail::with_connectable_host(admin.http_addr, clients ? clients->host : host_name);
   }
-  if (config.joins()) config.cluster.bootstrap = false;
+  if (config.has_join_address()) config.cluster.bootstrap = false;
 }
 
 }  // namespace seshat::config

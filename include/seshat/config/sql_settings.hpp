@@ -60,7 +60,7 @@ inline constexpr auto kReservedSqlSettings =
 
 // The name prefixes of PostgreSQL settings that would have no effect, each with advice for the
 // user.
-inline constexpr auto kReplacedSqlSettings =
+inline constexpr auto kUnsupportedSettingPrefixes =
     std::to_array<std::pair<std::string_view, std::string_view>>(
         {{"archive_", "use sql.archive_dir"},
          {"hot_standby_feedback", "use sql.max_replica_delay_ms"},
@@ -115,7 +115,7 @@ inline constexpr auto kReplacedSqlSettings =
       return Error{
           "must be settings of PostgreSQL, such as \"shared_buffers = 1GB; work_mem = 8MB\""};
     }
-    for (const auto& [prefix, advice] : kReplacedSqlSettings) {
+    for (const auto& [prefix, advice] : kUnsupportedSettingPrefixes) {
       if (name.starts_with(prefix)) return Error{"must not set " + name + ": " += advice};
     }
     if (std::ranges::count(kReservedSqlSettings, name) != 0 ||

@@ -38,7 +38,7 @@ namespace database_detail {
 
 // Converts the options of a Database to server settings. They pass through the daemon's
 // command-line parser, so the same rules and error messages apply.
-inline Settings settings_of(const Database::Options& options) {
+inline Settings to_server_settings(const Database::Options& options) {
   Arguments arguments;
   const auto set = [&](const std::string& key, const std::string& value) {
     if (!value.empty()) arguments.push_back("--" + key + "=" + value);
@@ -64,15 +64,16 @@ inline Settings settings_of(const Database::Options& options) {
   }
   for (const auto& [key, value] : options.settings) arguments.push_back("--" + key + "=" + value);
   Settings settings = load_server_settings(arguments, {});
-  for (std::vector<Problem>* problems : {&settings.line.problems, &settings.line.warnings}) {
+  for (std::vector<Problem>* problems :
+       {&settings.command_line.problems, &settings.command_line.warnings}) {
     for (Problem& problem : *problems) {
       // Omit the problem's source: it names a command-line flag that the program never passed.
       if (!problem.key.empty()) problem.source.clear();
     }
   }
   if (options.client_addr.empty()) {  // the node opens no client port
-    settings.line.config.node.client_addr.clear();
-    settings.line.config.node.advertise_client_addr.clear();
+    settings.command_line.config.node.client_addr.clear();
+    settings.command_line.config.node.advertise_client_addr.clear();
   }
   return settings;
 }
@@ -84,23 +85,24 @@ class EmbeddedNode final : public Database::Node {
  public:
   [[nodiscard]] static Result<std::unique_ptr<EmbeddedNode>> start(Database::Options options) {
     if (options.data_dir.empty()) return Error{"data_dir must name a directory for the data"};
-    Settings settings = database_detail::settings_of(options);
+    Settings settings = database_detail::to_server_settings(options);
     std::string problems;
-    for (const Problem& problem : settings.line.problems) {
+    for (const Problem& problem : settings.command_line.problems) {
       problems += (problems.empty() ? "" : "\n") + problem.text();
     }
     if (!problems.empty()) return Error{problems};
-    settings.line.config.log.level = options.log_level;
-    const Logger logger(options.log_level, settings.line.config.log.format, std::move(options.log));
-    logger.limit_repeats();
-    for (const Problem& warning : settings.line.warnings) logger.warn(warning.text());
+    settings.command_line.config.log.level = options.log_level;
+    const Logger logger(options.log_level, settings.command_line.config.log.format,
+                        std::move(options.log));
+    logger.enable_rate_limit();
+    for (const Problem& warning : settings.command_line.warnings) logger.warn(warning.text());
     std::unique_ptr<EmbeddedNode> node(
         new EmbeddedNode(std::move(settings), std::move(options.on_failure)));
-    auto server =
-        open_server(node->settings_.line.config, node->settings_.credentials, logger, nullptr);
+    auto server = open_server(node->settings_.command_line.config, node->settings_.credentials,
+                              logger, nullptr);
     if (!server) return server.error();
     node->server_ = std::move(*server);
-    node->thread_ = std::thread([self = node.get()] { self->run(); });
+    node->thread_ = std::thread([self = node.get()] { self->run_server(); });
     return node;
   }
 
@@ -117,7 +119,7 @@ class EmbeddedNode final : public Database::Node {
     std::unique_lock lock(mutex_);
     if (server_ && !is_closing_) {
       return server_->execute(std::move(requests), [operation](const std::string& replies) {
-        operation->answer(replies);
+        operation->deliver_replies(replies);
       });
     }
     std::string text = "the node has stopped: " + stop_reason_ + "; nothing was done";
@@ -157,7 +159,7 @@ class EmbeddedNode final : public Database::Node {
     Operation(const Operation&) = delete;
     Operation& operator=(const Operation&) = delete;
 
-    void answer(std::string_view replies);
+    void deliver_replies(std::string_view replies);
     void fail(DatabaseError error);
 
    private:
@@ -172,7 +174,7 @@ class EmbeddedNode final : public Database::Node {
 
   // Runs the server until it stops, then destroys it. The destruction happens outside the lock,
   // because it calls the callbacks of the remaining operations.
-  void run() {
+  void run_server() {
     name_this_thread("seshat");
     const Result<void> ended = server_->run();
     std::unique_ptr<Server> server;
@@ -219,7 +221,7 @@ inline void EmbeddedNode::Operation::fail(DatabaseError error) {
   std::exchange(done_, nullptr)(std::move(error));
 }
 
-inline void EmbeddedNode::Operation::answer(std::string_view replies) {
+inline void EmbeddedNode::Operation::deliver_replies(std::string_view replies) {
   resp::ReplyParser parser(resp::Limits::none());
   std::vector<resp::Value> values;
   while (parser.parse(replies) == resp::Status::kComplete) {

@@ -36,9 +36,9 @@ using Capabilities = std::uint32_t;
 inline constexpr Capabilities kCanRunScripts = 1;
 inline constexpr Capabilities kCanRunCommands = 4;  // set in every build
 #ifdef SESHAT_WITH_LUA
-inline constexpr Capabilities kOwnCapabilities = kCanRunCommands | kCanRunScripts;
+inline constexpr Capabilities kThisBuildCapabilities = kCanRunCommands | kCanRunScripts;
 #else
-inline constexpr Capabilities kOwnCapabilities = kCanRunCommands;
+inline constexpr Capabilities kThisBuildCapabilities = kCanRunCommands;
 #endif
 
 // Returns whether a node is known to have no Lua.

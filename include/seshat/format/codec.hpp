@@ -47,7 +47,7 @@ namespace seshat::codec {
 
 inline constexpr std::size_t kMaxConfigurationNodes = 1024;
 // The space that is reserved for the numeric fields of an encoded value or operation.
-inline constexpr std::size_t kRecordHeadBytes = 64;
+inline constexpr std::size_t kRecordOverheadBytes = 64;
 
 // Passes each field of `configuration` to the visitor `field`, which encodes or decodes it.
 void describe(auto& field, Is<raft::Configuration> auto& configuration) {
@@ -60,14 +60,14 @@ void describe(auto& field, Is<raft::HardState> auto& state) {
 }
 
 void describe(auto& field, Is<StoredValue> auto& value) {
-  field.version(value.type == ValueType::kString ? 1 : kDatabasesRecordVersion);
+  field.version(value.type == ValueType::kString ? 1 : kBaselineRecordVersion);
   proto::StoredValue::describe(field, value);
 }
 
 void describe(auto& field, Is<Operation> auto& operation) {
   field.version(operation.cluster_version == ClusterVersion::k1_0
-                    ? operation_version_of(operation.type)
-                    : operation_version_in(operation.cluster_version));
+                    ? min_operation_version(operation.type)
+                    : operation_format_version(operation.cluster_version));
   proto::Operation::describe(field, operation);
 }
 
@@ -94,7 +94,7 @@ inline Error damaged_record_error(const char* record, const char* why) {
 // whether it was parsed. The version is the first field, so a newer version is recognized even if
 // the other fields cannot be read.
 inline std::optional<Error> record_error(const char* name, std::uint32_t version, bool ok,
-                                         std::uint32_t newest = kRecordVersion) {
+                                         std::uint32_t newest = kNewestRecordVersion) {
   if (version > newest) {
     return Error{std::string(name) + " has version " + std::to_string(version) +
                  ", but this version of seshat supports only up to " + std::to_string(newest) +
@@ -107,15 +107,15 @@ inline std::optional<Error> record_error(const char* name, std::uint32_t version
 
 // Returns the serialized bytes of `record`.
 template <class Record>
-[[nodiscard]] std::string encoded(const Record& record) {
+[[nodiscard]] std::string encode_to_string(const Record& record) {
   std::string out;
-  append(out, record);
+  append_record(out, record);
   return out;
 }
 
 // Decodes a Record from the protobuf `bytes`, and checks its contents and version.
 template <class Message, class Record>
-Result<Record> decoded(std::string_view bytes) {
+Result<Record> decode_and_validate(std::string_view bytes) {
   Record record;
   const bool ok = protobuf::decode<Message>(bytes, record) && is_valid(record);
   if (auto fault = record_error(Message::kName, record.version, ok)) return *fault;
@@ -127,19 +127,19 @@ Result<Record> decoded(std::string_view bytes) {
 // ---- Log entries and hard state -----------------------------------------------------------------
 
 // Returns the record format version with which `entry` is encoded.
-inline std::uint32_t version_of(const raft::Entry& entry) {
+inline std::uint32_t record_version_of(const raft::Entry& entry) {
   return entry.type == raft::EntryType::kConfigChange ? kConfigurationRecordVersion : 1;
 }
 
 // One stored row of the Raft log, for encoding: an entry and any later entries written with it.
-struct EntryRow {
+struct LogEntryRow {
   const raft::Entry& entry;
-  std::uint32_t version = version_of(entry);
+  std::uint32_t version = record_version_of(entry);
   // The later entries that are stored in the same row.
   std::span<const raft::Entry> followed_by = {};
 };
 
-void describe(auto& field, const EntryRow& row) {
+void describe(auto& field, const LogEntryRow& row) {
   field.version(row.version);
   field(2, row.entry.term);
   field(3, row.entry.index);
@@ -152,14 +152,14 @@ void describe(auto& field, const EntryRow& row) {
   field(6, row.followed_by);
 }
 
-// Wraps a log entry in an EntryRow, the form in which entries in a list are encoded.
+// Wraps a log entry in an LogEntryRow, the form in which entries in a list are encoded.
 template <class Out>
-EntryRow record_to_encode(const raft::Entry& entry, const FieldWriter<Out>& /*by*/) {
+LogEntryRow record_to_encode(const raft::Entry& entry, const FieldWriter<Out>& /*by*/) {
   return {entry};
 }
 
 // The decoded fields of a log entry, before they are validated.
-struct EntryFields {
+struct DecodedEntryFields {
   Term term;
   Index index;
   raft::EntryType type = raft::EntryType::kNormal;
@@ -167,15 +167,15 @@ struct EntryFields {
   std::vector<std::string_view> followed_by;
 };
 
-void describe(auto& field, EntryFields& entry) {
+void describe(auto& field, DecodedEntryFields& entry) {
   field.version(1);
   proto::VersionedLogEntry::describe(field, entry);
 }
 
 namespace detail {
 
-inline Result<raft::Entry> entry_from_fields(const EntryFields& fields, std::uint32_t version,
-                                             bool ok) {
+inline Result<raft::Entry> entry_from_fields(const DecodedEntryFields& fields,
+                                             std::uint32_t version, bool ok) {
   if (auto fault = record_error("VersionedLogEntry", version, ok)) return *fault;
   if (fields.type > raft::EntryType::kNoOp) {
     return damaged_record_error("VersionedLogEntry", "its entry type is unknown");
@@ -186,7 +186,7 @@ inline Result<raft::Entry> entry_from_fields(const EntryFields& fields, std::uin
     return entry;
   }
   raft::Configuration configuration;
-  if (!read(fields.data, configuration) || configuration.voters.empty()) {
+  if (!read_record(fields.data, configuration) || configuration.voters.empty()) {
     return damaged_record_error("VersionedLogEntry", "it contains no configuration");
   }
   entry.configuration = std::make_shared<const raft::Configuration>(std::move(configuration));
@@ -198,19 +198,20 @@ inline Result<raft::Entry> entry_from_fields(const EntryFields& fields, std::uin
 // Appends `entry` to `out` as a VersionedLogEntry. Releases that know only record versions below
 // `min_version` will refuse it.
 inline void encode(const raft::Entry& entry, std::string& out, std::uint32_t min_version = 1) {
-  append(out, EntryRow{entry, std::max(version_of(entry), min_version)}, entry.size_bytes());
+  append_record(out, LogEntryRow{entry, std::max(record_version_of(entry), min_version)},
+                entry.size_bytes());
 }
 
 inline Result<raft::Entry> decode_entry(std::string_view bytes) {
   std::uint32_t version = 0;
-  EntryFields fields;
+  DecodedEntryFields fields;
   const bool ok = read(bytes, fields, version);
   return detail::entry_from_fields(fields, version, ok);
 }
 
 // Decodes one log entry and appends it to `entries`. Returns false if it can't be decoded.
-inline bool read_into(std::vector<raft::Entry>& entries, std::string_view bytes,
-                      const FieldReader& /*by*/) {
+inline bool decode_list_element(std::vector<raft::Entry>& entries, std::string_view bytes,
+                                const FieldReader& /*by*/) {
   Result<raft::Entry> entry = decode_entry(bytes);
   if (!entry) return false;
   entries.push_back(*std::move(entry));
@@ -222,12 +223,13 @@ inline void encode(std::span<const raft::Entry> entries, std::string& out) {
   if (entries.size() == 1) return encode(entries.front(), out);
   std::size_t size_hint = 0;
   for (const raft::Entry& entry : entries) size_hint += entry.size_bytes();
-  append(out, EntryRow{entries.front(), kDatabasesRecordVersion, entries.subspan(1)}, size_hint);
+  append_record(out, LogEntryRow{entries.front(), kBaselineRecordVersion, entries.subspan(1)},
+                size_hint);
 }
 
 inline Result<std::vector<raft::Entry>> decode_entries(std::string_view bytes) {
   std::uint32_t version = 0;
-  EntryFields row;
+  DecodedEntryFields row;
   const bool ok = read(bytes, row, version);
   Result<raft::Entry> entry = detail::entry_from_fields(row, version, ok);
   if (!entry) return entry.error();
@@ -244,7 +246,7 @@ inline Result<std::vector<raft::Entry>> decode_entries(std::string_view bytes) {
   return entries;
 }
 
-inline std::string encode(const raft::HardState& state) { return detail::encoded(state); }
+inline std::string encode(const raft::HardState& state) { return detail::encode_to_string(state); }
 
 inline Result<raft::HardState> decode_hard_state(std::string_view bytes) {
   std::uint32_t version = 0;
@@ -258,7 +260,7 @@ inline Result<raft::HardState> decode_hard_state(std::string_view bytes) {
 
 inline void encode(const StoredValue& value, std::string& out) {
   out.clear();
-  append(out, value, kRecordHeadBytes + value.data.size());
+  append_record(out, value, kRecordOverheadBytes + value.data.size());
 }
 
 inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
@@ -272,18 +274,18 @@ inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
 
 // The index and state of one Redis database in an encoded MachineState. The encoding omits a
 // database that is empty and still has its initial internal id (DatabaseState::number).
-struct IndexedDatabase {
+struct DatabaseStateWithIndex {
   std::uint32_t database = 0;  // the index that clients pass to SELECT
   DatabaseState state;
 };
 
-void describe(auto& field, Is<IndexedDatabase> auto& indexed) {
+void describe(auto& field, Is<DatabaseStateWithIndex> auto& indexed) {
   proto::DatabaseState::describe(field, indexed);
 }
 
 void describe(auto& field, const MachineState& state) {
   const bool is_configured = state.configuration_index != Index{};
-  field.version(record_version_in(state.cluster_version));
+  field.version(record_format_version(state.cluster_version));
   field(2, state.applied_index);
   field(3, state.applied_term);
   field(4, state.key_count);
@@ -292,9 +294,9 @@ void describe(auto& field, const MachineState& state) {
   if (is_configured) field(7, state.configuration);
   field(8, state.expiring_count);
   field(10, state.removals_since);
-  if (has_database_state(state)) {
+  if (must_store_database_states(state)) {
     state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
-      if (database != DatabaseState{i}) field(11, IndexedDatabase{i, database});
+      if (database != DatabaseState{i}) field(11, DatabaseStateWithIndex{i, database});
     });
     field(12, state.next_database_number);
   }
@@ -308,7 +310,7 @@ void describe(auto& field, const MachineState& state) {
 
 // A MachineState with its databases as a list, which is how they are stored.
 struct MachineStateFields : MachineState {
-  std::vector<IndexedDatabase> databases;
+  std::vector<DatabaseStateWithIndex> databases;
 };
 
 void describe(auto& field, MachineStateFields& fields) {
@@ -316,19 +318,19 @@ void describe(auto& field, MachineStateFields& fields) {
   proto::MachineState::describe(field, fields);
 }
 
-inline std::string encode(const MachineState& state) { return detail::encoded(state); }
+inline std::string encode(const MachineState& state) { return detail::encode_to_string(state); }
 
 inline Result<MachineState> decode_machine_state(std::string_view bytes) {
   std::uint32_t version = 0;
   MachineStateFields fields;
   bool ok = read(bytes, fields, version);
   MachineState& state = fields;
-  for (const IndexedDatabase& indexed : fields.databases) {
+  for (const DatabaseStateWithIndex& indexed : fields.databases) {
     ok = ok && indexed.database < kMaxDatabases;
     if (ok) state.databases[indexed.database] = indexed.state;
   }
   if (auto fault = detail::record_error("MachineState", version, ok)) return *fault;
-  if (state.next_database_number == 0) state.next_database_number = kDatabases;
+  if (state.next_database_number == 0) state.next_database_number = kStandardDatabaseCount;
   state.cluster_version = cluster_version_of_record(version);
   return std::move(state);
 }
@@ -340,7 +342,7 @@ inline std::string encode(const ClusterMembership& membership) {
 }
 
 inline Result<ClusterMembership> decode_membership(std::string_view bytes) {
-  return detail::decoded<proto::ClusterMembership, ClusterMembership>(bytes);
+  return detail::decode_and_validate<proto::ClusterMembership, ClusterMembership>(bytes);
 }
 
 inline std::string encode(const ShardMap& shard_map) {
@@ -348,7 +350,7 @@ inline std::string encode(const ShardMap& shard_map) {
 }
 
 inline Result<ShardMap> decode_shard_map(std::string_view bytes) {
-  return detail::decoded<proto::ShardMap, ShardMap>(bytes);
+  return detail::decode_and_validate<proto::ShardMap, ShardMap>(bytes);
 }
 
 inline std::string encode(const SnapshotMetadata& metadata) {
@@ -356,7 +358,7 @@ inline std::string encode(const SnapshotMetadata& metadata) {
 }
 
 inline Result<SnapshotMetadata> decode_snapshot_metadata(std::string_view bytes) {
-  return detail::decoded<proto::SnapshotMetadata, SnapshotMetadata>(bytes);
+  return detail::decode_and_validate<proto::SnapshotMetadata, SnapshotMetadata>(bytes);
 }
 
 inline std::string encode(const NodeIdentity& identity) {
@@ -364,19 +366,19 @@ inline std::string encode(const NodeIdentity& identity) {
 }
 
 inline Result<NodeIdentity> decode_identity(std::string_view bytes) {
-  return detail::decoded<proto::NodeIdentity, NodeIdentity>(bytes);
+  return detail::decode_and_validate<proto::NodeIdentity, NodeIdentity>(bytes);
 }
 
 // ---- Operations ---------------------------------------------------------------------------------
 
 inline std::string encode(const Operation& operation) {
   constexpr std::size_t kArgumentOverheadBytes = 6;
-  std::size_t size_hint = kRecordHeadBytes + operation.permissions.size();
+  std::size_t size_hint = kRecordOverheadBytes + operation.permissions.size();
   for (const std::string_view argument : operation.arguments) {
     size_hint += kArgumentOverheadBytes + argument.size();
   }
   std::string out;
-  append(out, operation, size_hint);
+  append_record(out, operation, size_hint);
   return out;
 }
 
@@ -387,12 +389,12 @@ inline Result<void> decode_operation_into(Operation& operation, std::string_view
   operation = Operation{.type = {}, .arguments = std::move(operation.arguments)};
   const bool ok = read(bytes, operation, version);
   if (auto fault = detail::record_error("Operation", version, ok,
-                                        operation_version_in(ClusterVersion::kNewest))) {
+                                        operation_format_version(ClusterVersion::kNewest))) {
     return *fault;
   }
-  if (operation_version_of(operation.type) == 0)
+  if (min_operation_version(operation.type) == 0)
     return detail::damaged_record_error("Operation", "its type is unknown");
-  if (has_scripts(operation.type) && lacks_lua(kOwnCapabilities))
+  if (has_scripts(operation.type) && lacks_lua(kThisBuildCapabilities))
     return Error{"Operation has a script, but this build of seshat has no Lua"};
   if (version > kScriptOperationVersion)
     operation.cluster_version = static_cast<ClusterVersion>(version - kScriptOperationVersion);

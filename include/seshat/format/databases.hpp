@@ -21,7 +21,7 @@
 namespace seshat {
 
 // The number of databases in a cluster: 16 with one shard, as in Redis, and 1024 with many shards.
-inline constexpr std::uint32_t kDatabases = 16;
+inline constexpr std::uint32_t kStandardDatabaseCount = 16;
 inline constexpr std::uint32_t kMaxDatabases = 1024;
 
 // The id and key counts of one Redis database.
@@ -39,30 +39,31 @@ struct DatabaseState {
 class DatabaseStates {
  public:
   DatabaseStates() {
-    for (std::uint32_t i = 0; i < kDatabases; ++i) standard_databases_[i].number = i;
+    for (std::uint32_t i = 0; i < kStandardDatabaseCount; ++i) standard_databases_[i].number = i;
   }
   // Returns the number that identifies `database` in row keys until it is first flushed or swapped.
-  [[nodiscard]] static constexpr std::uint32_t initial_number(std::uint32_t database) {
-    return database < kDatabases ? database : kExtraNumberBase + database;
+  [[nodiscard]] static constexpr std::uint32_t initial_storage_number(std::uint32_t database) {
+    return database < kStandardDatabaseCount ? database : kExtraDatabaseNumberBase + database;
   }
 
   // Returns the state of `database`, which must be below kMaxDatabases.
   [[nodiscard]] DatabaseState operator[](std::uint32_t database) const {
-    if (database < kDatabases) return standard_databases_[database];
+    if (database < kStandardDatabaseCount) return standard_databases_[database];
     const auto found =
         std::ranges::lower_bound(extra_databases_, database, {}, &ExtraDatabase::database);
     const bool is_used = found != extra_databases_.end() && found->database == database;
-    return is_used ? found->state : DatabaseState{initial_number(database)};
+    return is_used ? found->state : DatabaseState{initial_storage_number(database)};
   }
   [[nodiscard]] DatabaseState& operator[](std::uint32_t database) {
-    return database < kDatabases ? standard_databases_[database] : find_or_add_extra(database);
+    return database < kStandardDatabaseCount ? standard_databases_[database]
+                                             : find_or_add_database(database);
   }
-  [[nodiscard]] std::uint32_t number(std::uint32_t database) const {
+  [[nodiscard]] std::uint32_t storage_number(std::uint32_t database) const {
     return (*this)[database].number;
   }
   // Returns the index of the database whose id in row keys is `number`. Returns nullopt if no
   // database has this id, as happens after a flush.
-  [[nodiscard]] std::optional<std::uint32_t> database_of(std::uint32_t number) const {
+  [[nodiscard]] std::optional<std::uint32_t> find_by_storage_number(std::uint32_t number) const {
     std::optional<std::uint32_t> found;
     for_each([&](std::uint32_t database, const DatabaseState& state) {
       if (state.number == number) found = database;
@@ -73,9 +74,9 @@ class DatabaseStates {
   // index of 16 or more.
   template <class Visit>
   void for_each(Visit visit) const {
-    for (std::uint32_t i = 0; i < kDatabases; ++i) visit(i, standard_databases_[i]);
+    for (std::uint32_t i = 0; i < kStandardDatabaseCount; ++i) visit(i, standard_databases_[i]);
     for (const ExtraDatabase& each : extra_databases_) {
-      if (each.state != DatabaseState{initial_number(each.database)})
+      if (each.state != DatabaseState{initial_storage_number(each.database)})
         visit(each.database, each.state);
     }
   }
@@ -88,24 +89,24 @@ class DatabaseStates {
   }
 
  private:
-  // A database whose index is kDatabases or higher starts with the id kExtraNumberBase + index.
-  static constexpr std::uint32_t kExtraNumberBase = 1U << 31;
+  // A database whose index is kStandardDatabaseCount or higher starts with the id kExtraDatabaseNumberBase + index.
+  static constexpr std::uint32_t kExtraDatabaseNumberBase = 1U << 31;
 
   // The index and state of a Redis database whose index is 16 or higher.
   struct ExtraDatabase {
     std::uint32_t database;
     DatabaseState state;
   };
-  // Returns the state of a database whose index is kDatabases or higher. Creates the state on first
+  // Returns the state of a database whose index is kStandardDatabaseCount or higher. Creates the state on first
   // use.
-  [[nodiscard]] DatabaseState& find_or_add_extra(std::uint32_t database) {
+  [[nodiscard]] DatabaseState& find_or_add_database(std::uint32_t database) {
     const auto found =
         std::ranges::lower_bound(extra_databases_, database, {}, &ExtraDatabase::database);
     if (found != extra_databases_.end() && found->database == database) return found->state;
-    return extra_databases_.insert(found, {database, {initial_number(database)}})->state;
+    return extra_databases_.insert(found, {database, {initial_storage_number(database)}})->state;
   }
 
-  std::array<DatabaseState, kDatabases> standard_databases_;
+  std::array<DatabaseState, kStandardDatabaseCount> standard_databases_;
   std::vector<ExtraDatabase>
       extra_databases_;  // the used databases with index >= 16, sorted by index
 };

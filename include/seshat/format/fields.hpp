@@ -7,7 +7,7 @@
 //     field(1, point.x);
 //     field(2, point.name);
 //   }
-//   append(out, point);                                     writes x and name
+//   append_record(out, point);                                     writes x and name
 //   if (!read(bytes, point)) return damaged;                sets x and name
 //
 // The numbers and types of the fields are those of proto/seshat.proto, and describe() names them in
@@ -47,13 +47,13 @@ inline constexpr std::size_t kNoLimit = std::numeric_limits<std::size_t>::max();
 // Appends the encoded `record` to `out`. `size_hint` estimates the total size of the record's
 // strings, so that `out` needs to grow only once.
 template <class Record>
-void append(std::string& out, const Record& record, std::size_t size_hint = 0);
+void append_record(std::string& out, const Record& record, std::size_t size_hint = 0);
 // Decodes `bytes` into `record`, and the record's version field into `version`. Returns false if
 // the bytes are incomplete or invalid. Fields that the bytes do not contain keep their values.
 template <class Record>
 [[nodiscard]] bool read(std::string_view bytes, Record&& record, std::uint32_t& version);
 template <class Record>
-[[nodiscard]] bool read(std::string_view bytes, Record&& record) {
+[[nodiscard]] bool read_record(std::string_view bytes, Record&& record) {
   std::uint32_t version = 0;
   return read(bytes, record, version);
 }
@@ -67,12 +67,12 @@ concept PlainNumber = std::is_arithmetic_v<T> || std::is_enum_v<T>;
 template <class T>
 concept Text = std::same_as<T, std::string> || std::same_as<T, std::string_view>;
 
-[[nodiscard]] constexpr std::uint64_t number_of(TypedNumber auto number) { return number.value; }
-[[nodiscard]] constexpr std::uint64_t number_of(PlainNumber auto number) {
+[[nodiscard]] constexpr std::uint64_t to_uint64(TypedNumber auto number) { return number.value; }
+[[nodiscard]] constexpr std::uint64_t to_uint64(PlainNumber auto number) {
   return static_cast<std::uint64_t>(number);
 }
 
-// Encodes the fields that describe() passes to it. `Out` is a wire::Writer, or a wire::Size that
+// Encodes the fields that describe() passes to it. `Out` is a wire::Writer, or a wire::SizeCounter that
 // only counts the bytes.
 template <class Out>
 class FieldWriter {
@@ -83,11 +83,11 @@ class FieldWriter {
   template <class T>
   void operator()(std::uint32_t field, const T& value) {
     if constexpr (PlainNumber<T> || TypedNumber<T>) {
-      out_.number(field, number_of(value));
+      out_.number(field, to_uint64(value));
     } else if constexpr (Text<T>) {
       out_.bytes(field, value);
     } else {
-      record(field, value);
+      write_nested_record(field, value);
     }
   }
   void operator()(std::uint32_t field, const std::optional<std::uint64_t>& value) {
@@ -105,13 +105,13 @@ class FieldWriter {
       } else if constexpr (Text<T>) {
         out_.element(field, value);
       } else {
-        record(field, record_to_encode(value, *this));
+        write_nested_record(field, record_to_encode(value, *this));
       }
     }
   }
   template <class Record>
   void operator()(std::uint32_t field, const Record* value) {
-    if (value != nullptr) record(field, *value);
+    if (value != nullptr) write_nested_record(field, *value);
   }
   // Writes a field that holds an already encoded record.
   void encoded(std::uint32_t field, std::string_view record) { out_.element(field, record); }
@@ -121,12 +121,12 @@ class FieldWriter {
  private:
   // Writes `value` as a nested message.
   template <class Record>
-  void record(std::uint32_t field, const Record& value) {
-    wire::Size size;
-    FieldWriter<wire::Size> counted(size);
+  void write_nested_record(std::uint32_t field, const Record& value) {
+    wire::SizeCounter size;
+    FieldWriter<wire::SizeCounter> counted(size);
     describe(counted, value);
     out_.head(field, size.size_bytes());
-    if constexpr (std::same_as<Out, wire::Size>) {
+    if constexpr (std::same_as<Out, wire::SizeCounter>) {
       out_.skip(size.size_bytes());
     } else {
       describe(*this, value);
@@ -140,23 +140,24 @@ class FieldWriter {
 // `max_size` bytes, or a list has more than `max_size` elements.
 class FieldReader {
  public:
-  explicit FieldReader(std::string_view bytes) : in_(bytes) { next(); }
+  explicit FieldReader(std::string_view bytes) : in_(bytes) { advance_to_next_field(); }
 
   // Reads `field` into `value` if it comes next in the input. If the input has its fields in
   // ascending order, one call of describe() reads them all.
   template <class T>
   void operator()(std::uint32_t field, T& value, std::size_t max_size = kNoLimit) {
-    while (field_ == field) {
-      take(value, max_size);
-      next();
+    while (next_field_number_ == field) {
+      read_field_value(value, max_size);
+      advance_to_next_field();
     }
   }
-  // Passes the raw bytes of fields to take(field, bytes), as long as the next field number is
+  // Passes the raw bytes of fields to read_field_value(field, bytes), as long as the next field number is
   // between `first` and `last`. `take` returns whether the bytes are valid.
   void encoded(std::uint32_t first, std::uint32_t last, auto take) {
-    for (std::string_view bytes; field_ >= first && field_ <= last; next()) {
-      in_.take(bytes);
-      if (in_.ok() && !take(field_, bytes)) in_.refuse();
+    for (std::string_view bytes; next_field_number_ >= first && next_field_number_ <= last;
+         advance_to_next_field()) {
+      in_.read_value(bytes);
+      if (in_.ok() && !take(next_field_number_, bytes)) in_.mark_invalid();
     }
   }
   // Reads the record's version from the input. The unused parameter gives this function the same
@@ -167,10 +168,10 @@ class FieldReader {
   // Reads all fields. Returns whether the bytes are complete and valid.
   template <class Record>
   [[nodiscard]] bool read_all_fields(Record& record) {
-    while (field_ != 0) {
-      const std::size_t left_bytes = in_.left_bytes();
+    while (next_field_number_ != 0) {
+      const std::size_t left_bytes = in_.remaining_bytes();
       describe(*this, record);
-      if (in_.left_bytes() == left_bytes) next();  // skip an unknown field
+      if (in_.remaining_bytes() == left_bytes) advance_to_next_field();  // skip an unknown field
     }
     return in_.ok();
   }
@@ -179,70 +180,73 @@ class FieldReader {
   // The value that an enum field gets if the decoded number does not fit in a byte.
   static constexpr std::uint32_t kUnknownEnumValue = 0xff;
 
-  // Advances `field_` to the next field in the input, or to 0 at the end.
-  void next() { field_ = in_.next() ? in_.field() : 0; }
+  // Advances `next_field_number_` to the next field in the input, or to 0 at the end.
+  void advance_to_next_field() { next_field_number_ = in_.next() ? in_.field_number() : 0; }
 
   // Decodes the current field into `value`.
   template <class T>
-  void take(T& value, std::size_t max_size) {
+  void read_field_value(T& value, std::size_t max_size) {
     if constexpr (std::is_enum_v<T>) {
       std::uint32_t number = 0;
-      in_.take(number);
+      in_.read_value(number);
       value = static_cast<T>(std::min(number, kUnknownEnumValue));
     } else if constexpr (PlainNumber<T>) {
-      in_.take(value);
+      in_.read_value(value);
     } else if constexpr (TypedNumber<T>) {
-      in_.take(value.value);
+      in_.read_value(value.value);
     } else if constexpr (Text<T>) {
       std::string_view text;
-      in_.take(text);
-      if (text.size() > max_size) in_.refuse();
+      in_.read_value(text);
+      if (text.size() > max_size) in_.mark_invalid();
       value = text;
     } else {
-      take_record(value);
+      read_nested_record(value);
     }
   }
-  void take(std::uint16_t& value, std::size_t) {
+  void read_field_value(std::uint16_t& value, std::size_t) {
     std::uint32_t number = 0;
-    in_.take(number);
-    if (number > 0xffff) in_.refuse();
+    in_.read_value(number);
+    if (number > 0xffff) in_.mark_invalid();
     value = static_cast<std::uint16_t>(number);
   }
-  void take(std::int64_t& value, std::size_t) {
+  void read_field_value(std::int64_t& value, std::size_t) {
     std::uint64_t number = 0;
-    in_.take(number);
+    in_.read_value(number);
     value = static_cast<std::int64_t>(number);
   }
-  void take(std::optional<std::uint64_t>& value, std::size_t) { in_.take(value.emplace()); }
+  void read_field_value(std::optional<std::uint64_t>& value, std::size_t) {
+    in_.read_value(value.emplace());
+  }
   template <class T>
-  void take(std::vector<T>& all, std::size_t max_size) {
+  void read_field_value(std::vector<T>& all, std::size_t max_size) {
     if constexpr (TypedNumber<T>) {
-      in_.take_each([&](std::uint64_t number) { all.push_back(T{number}); });
+      in_.for_each_number([&](std::uint64_t number) { all.push_back(T{number}); });
     } else if constexpr (Text<T>) {
       std::string_view text;
-      in_.take(text);
+      in_.read_value(text);
       all.emplace_back(text);
     } else {
       std::string_view bytes;
-      in_.take(bytes);
-      if (in_.ok() && !read_into(all, bytes, *this)) in_.refuse();
+      in_.read_value(bytes);
+      if (in_.ok() && !decode_list_element(all, bytes, *this)) in_.mark_invalid();
     }
-    if (all.size() > max_size) in_.refuse();
+    if (all.size() > max_size) in_.mark_invalid();
   }
   // Decodes the current field as a nested record. An invalid record makes the whole input invalid.
   template <class Record>
-  void take_record(Record& record) {
+  void read_nested_record(Record& record) {
     std::string_view bytes;
-    in_.take(bytes);
-    if (in_.ok() && !read(bytes, record)) in_.refuse();
+    in_.read_value(bytes);
+    if (in_.ok() && !read_record(bytes, record)) in_.mark_invalid();
   }
 
   wire::Reader in_;
-  std::uint32_t field_ = 0;  // the number of the field to read next; 0 after the last one
+  std::uint32_t next_field_number_ =
+      0;  // the number of the field to read next; 0 after the last one
   std::uint32_t version_ = 0;
 };
 
-// record_to_encode() converts a list element to the record that is encoded for it. read_into()
+// record_to_encode() converts a list element to the record that is encoded for it. decode_list_element()
 // decodes an element and appends it to a list. Overload both for element types that have no
 // describe().
 template <class Record, class Out>
@@ -251,15 +255,15 @@ template <class Record, class Out>
   return element;  // NOLINT(bugprone-return-const-ref-from-parameter)
 }
 template <class Record>
-[[nodiscard]] bool read_into(std::vector<Record>& all, std::string_view bytes,
-                             const FieldReader& by);
+[[nodiscard]] bool decode_list_element(std::vector<Record>& all, std::string_view bytes,
+                                       const FieldReader& by);
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
 template <class Record>
-void append(std::string& out, const Record& record, std::size_t size_hint) {
+void append_record(std::string& out, const Record& record, std::size_t size_hint) {
   wire::Writer writer(out, size_hint);
   FieldWriter<wire::Writer> fields(writer);
   describe(fields, record);
@@ -274,9 +278,10 @@ bool read(std::string_view bytes, Record&& record, std::uint32_t& version) {
 }
 
 template <class Record>
-bool read_into(std::vector<Record>& all, std::string_view bytes, const FieldReader& /*by*/) {
+bool decode_list_element(std::vector<Record>& all, std::string_view bytes,
+                         const FieldReader& /*by*/) {
   Record record;
-  if (!read(bytes, record)) return false;
+  if (!read_record(bytes, record)) return false;
   all.push_back(std::move(record));
   return true;
 }

@@ -28,7 +28,7 @@ using KeyUnits = std::bitset<kKeyUnitCount>;
 
 // Returns the unit in which a key is assigned to a shard: its slot in database 0, or else its whole
 // database.
-[[nodiscard]] constexpr KeyUnit unit_of(std::uint32_t database, Slot slot) {
+[[nodiscard]] constexpr KeyUnit key_unit_of(std::uint32_t database, Slot slot) {
   return database == 0 ? slot : kSlotCount + database;
 }
 
@@ -65,10 +65,10 @@ struct KeySet {
     for (const SlotRange range : slots) {
       for (KeyUnit unit = range.first; unit <= range.last; ++unit) visit(unit);
     }
-    for (const std::uint32_t database : databases) visit(unit_of(database, 0));
+    for (const std::uint32_t database : databases) visit(key_unit_of(database, 0));
   }
   // Returns the slots and databases of this set as a bit set.
-  [[nodiscard]] KeyUnits units() const {
+  [[nodiscard]] KeyUnits to_bitset() const {
     KeyUnits units;
     for_each([&](KeyUnit unit) { units.set(unit); });
     return units;
@@ -82,7 +82,7 @@ struct KeySet {
     return found == slots.end() ? nullptr : &*found;
   }
   // Returns whether this set contains the slot or database `unit`.
-  [[nodiscard]] bool has(KeyUnit unit) const {
+  [[nodiscard]] bool contains(KeyUnit unit) const {
     if (unit >= kSlotCount) return std::ranges::binary_search(databases, unit - kSlotCount);
     const SlotRange* range = first_range_from(unit);
     return range != nullptr && range->first <= unit;
@@ -97,24 +97,24 @@ struct KeySet {
   }
   // Returns a text such as "slots 0-99,200" or "databases 1,13,25,...". The set must contain either
   // slots or databases, not both.
-  [[nodiscard]] std::string text(std::size_t max_listed = 3) const {
+  [[nodiscard]] std::string to_string(std::size_t max_listed = 3) const {
     std::vector<std::string> names;
     names.reserve(slots.size() + databases.size());
     for (const auto [first, last] : slots)
       names.push_back(std::to_string(first) + (first == last ? "" : "-" + std::to_string(last)));
     for (const std::uint32_t database : databases) names.push_back(std::to_string(database));
     std::string text = slots.empty() ? "database" : "slot";
-    if (units().count() != 1) text += 's';
+    if (to_bitset().count() != 1) text += 's';
     for (std::size_t i = 0; i < std::min(names.size(), max_listed); ++i)
       text.append(i == 0 ? " " : ",") += names[i];
     return names.size() > max_listed ? text + ",..." : text;
   }
 
   friend KeySet operator+(const KeySet& left, const KeySet& right) {
-    return of(left.units() | right.units());
+    return of(left.to_bitset() | right.to_bitset());
   }
   friend KeySet operator-(const KeySet& left, const KeySet& right) {
-    return of(left.units() & ~right.units());
+    return of(left.to_bitset() & ~right.to_bitset());
   }
   friend bool operator==(const KeySet&, const KeySet&) = default;
 };

@@ -48,7 +48,7 @@ struct MapEntry {
 struct Writer {
   // Serializes `record` to `out` as a `Message`, with the nanopb function `encode`.
   template <class Message>
-  static bool write(pb_ostream_t* out, const auto& record, decltype(pb_encode)* encode) {
+  static bool write_message(pb_ostream_t* out, const auto& record, decltype(pb_encode)* encode) {
     typename Message::Struct c{};
     const Writer writer;
     Message::bind(writer, c, record);
@@ -56,17 +56,17 @@ struct Writer {
   }
   // Encodes one value of `field`, including its tag. Returns false if encoding fails.
   template <class Message, class T>
-  static bool element(pb_ostream_t* out, const pb_field_t* field, const T& value) {
+  static bool write_element(pb_ostream_t* out, const pb_field_t* field, const T& value) {
     if (!pb_encode_tag_for_field(out, field)) return false;
     if constexpr (codec::Text<T>) {
       return pb_encode_string(out, reinterpret_cast<const pb_byte_t*>(value.data()), value.size());
     } else if constexpr (std::is_void_v<Message>) {
-      return pb_encode_varint(out, codec::number_of(value));
+      return pb_encode_varint(out, codec::to_uint64(value));
     } else if constexpr (requires { value.second; }) {
       using Entry = MapEntry<typename T::first_type, const typename T::second_type&>;
-      return write<Message>(out, Entry{value.first, value.second}, pb_encode_submessage);
+      return write_message<Message>(out, Entry{value.first, value.second}, pb_encode_submessage);
     } else {
-      return write<Message>(out, value, pb_encode_submessage);
+      return write_message<Message>(out, value, pb_encode_submessage);
     }
   }
 
@@ -79,16 +79,17 @@ struct Writer {
       c.funcs.encode = [](pb_ostream_t* out, const pb_field_t* field, void* const* arg) {
         const T& all = *static_cast<const T*>(*arg);
         if constexpr (codec::Text<T>) {
-          return element<Message>(out, field, all);
+          return write_element<Message>(out, field, all);
         } else {
-          return std::all_of(all.begin(), all.end(),
-                             [&](const auto& each) { return element<Message>(out, field, each); });
+          return std::all_of(all.begin(), all.end(), [&](const auto& each) {
+            return write_element<Message>(out, field, each);
+          });
         }
       };
     } else if constexpr (std::is_array_v<C>) {
       value.copy(c, sizeof(c) - 1);
     } else if constexpr (std::is_void_v<Message>) {
-      c = static_cast<C>(codec::number_of(value));
+      c = static_cast<C>(codec::to_uint64(value));
     } else {
       Message::bind(*this, c, value);
     }
@@ -118,7 +119,7 @@ struct FieldCopier {
       value.value = c;
     } else if constexpr (std::is_arithmetic_v<C>) {
       value = static_cast<T>(c);
-      ok = ok && codec::number_of(value) == c;
+      ok = ok && codec::to_uint64(value) == c;
     } else if constexpr (!std::same_as<C, pb_callback_t>) {
       Message::bind(*this, c, value);
     }
@@ -147,7 +148,7 @@ inline bool read_input(pb_istream_t* in, pb_byte_t* out, std::size_t count) {
 struct Reader {
   // Decodes one protobuf message from `in` into `record`. Returns false if the input is invalid.
   template <class Message>
-  static bool read(pb_istream_t* in, auto& record) {
+  static bool read_message(pb_istream_t* in, auto& record) {
     typename Message::Struct c{};
     const Reader reader;
     Message::bind(reader, c, record);
@@ -158,7 +159,7 @@ struct Reader {
   // Decodes one string, number or message. Returns false if the input has a number where bytes are
   // expected; nanopb then passes a stream whose callback is not read_input().
   template <class Message, class T>
-  static bool element(pb_istream_t* in, T& value) {
+  static bool read_element(pb_istream_t* in, T& value) {
     if constexpr (codec::Text<T>) {
       if (in->callback != read_input) return false;
       value = T(static_cast<const char*>(in->state), in->bytes_left);
@@ -170,7 +171,7 @@ struct Reader {
       copier.field<void>(number, value);
       return copier.ok;
     } else {
-      return in->callback == read_input && read<Message>(in, value);
+      return in->callback == read_input && read_message<Message>(in, value);
     }
   }
 
@@ -181,10 +182,10 @@ struct Reader {
       c.funcs.decode = [](pb_istream_t* in, const pb_field_t* /*field*/, void** arg) {
         T& all = *static_cast<T*>(*arg);
         if constexpr (codec::Text<T>) {
-          return element<Message>(in, all);
+          return read_element<Message>(in, all);
         } else if constexpr (Map<T>) {
           MapEntry<typename T::key_type, typename T::mapped_type> entry{};
-          const bool ok = element<Message>(in, entry);
+          const bool ok = read_element<Message>(in, entry);
           all.insert_or_assign(entry.key, std::move(entry.value));
           return ok && all.size() <= kMaxElements;
         } else {
@@ -192,7 +193,7 @@ struct Reader {
               in->bytes_left == 0)
             return true;  // an empty packed list of numbers
           const bool fits = codec::Text<typename T::value_type> || all.size() < kMaxElements;
-          return fits && element<Message>(in, all.emplace_back());
+          return fits && read_element<Message>(in, all.emplace_back());
         }
       };
     } else if constexpr (!std::is_void_v<Message>) {
@@ -220,7 +221,7 @@ template <class Message>
     static_cast<std::string*>(to->state)->append(reinterpret_cast<const char*>(data), count);
     return true;
   };
-  raft::require(detail::Writer::write<Message>(&out, record, pb_encode),
+  raft::require(detail::Writer::write_message<Message>(&out, record, pb_encode),
                 "nanopb can't encode a record");
   return bytes;
 }
@@ -233,7 +234,7 @@ template <class Message>
   pb_istream_t in =
       pb_istream_from_buffer(reinterpret_cast<const pb_byte_t*>(bytes.data()), bytes.size());
   in.callback = detail::read_input;
-  return detail::Reader::read<Message>(&in, record);
+  return detail::Reader::read_message<Message>(&in, record);
 }
 
 }  // namespace seshat::protobuf

@@ -33,34 +33,34 @@ using raft::Term;
 
 // The newest format version of stored records that this program reads. A 1.0 cluster writes
 // versions 1 to 6, depending on the kind of record. Only a 1.1 cluster writes version 7.
-inline constexpr std::uint32_t kRecordVersion = 7;
+inline constexpr std::uint32_t kNewestRecordVersion = 7;
 inline constexpr std::uint32_t kConfigurationRecordVersion = 2;
 // The highest record version of release 1.0.
-inline constexpr std::uint32_t kDatabasesRecordVersion = 6;
-// The format versions of log operations in release 1.0; operation_version_of() picks one by type.
-inline constexpr std::uint32_t kDatabasesOperationVersion = 4;
+inline constexpr std::uint32_t kBaselineRecordVersion = 6;
+// The format versions of log operations in release 1.0; min_operation_version() picks one by type.
+inline constexpr std::uint32_t kCommandOperationVersion = 4;
 inline constexpr std::uint32_t kScriptOperationVersion = 5;
 // These functions convert between a cluster version and the format versions of operations and
 // records. Each release after 1.0 increments both format versions, so that older releases refuse
 // the newer data.
-[[nodiscard]] constexpr std::uint32_t operation_version_in(ClusterVersion version) {
+[[nodiscard]] constexpr std::uint32_t operation_format_version(ClusterVersion version) {
   return kScriptOperationVersion + static_cast<std::uint32_t>(version);
 }
 // Returns the record format version that belongs to a cluster version.
-[[nodiscard]] constexpr std::uint32_t record_version_in(ClusterVersion version) {
-  return kDatabasesRecordVersion + static_cast<std::uint32_t>(version);
+[[nodiscard]] constexpr std::uint32_t record_format_version(ClusterVersion version) {
+  return kBaselineRecordVersion + static_cast<std::uint32_t>(version);
 }
 // Returns the cluster version that corresponds to the record format version `version`.
 [[nodiscard]] constexpr ClusterVersion cluster_version_of_record(std::uint32_t version) {
   return static_cast<ClusterVersion>(
-      version > kDatabasesRecordVersion ? version - kDatabasesRecordVersion : 0);
+      version > kBaselineRecordVersion ? version - kBaselineRecordVersion : 0);
 }
-static_assert(record_version_in(ClusterVersion::kNewest) == kRecordVersion);
+static_assert(record_format_version(ClusterVersion::kNewest) == kNewestRecordVersion);
 // The versions of the peer protocol that this program speaks.
 inline constexpr std::uint32_t kMinProtocolVersion = 6;
-inline constexpr std::uint32_t kProtocolVersion = 7;
+inline constexpr std::uint32_t kMaxProtocolVersion = 7;
 // The first version of the peer protocol with a higher message size limit (PeerQueueLimits).
-inline constexpr std::uint32_t kProtocolWithLargeMessages = 7;
+inline constexpr std::uint32_t kLargeMessageProtocolVersion = 7;
 
 // The two groups that every cluster has. Group 0 stores the members and the shard map, and group 1
 // the ACL users. The ShardMap says which other groups exist, and which groups have the keys.
@@ -115,7 +115,7 @@ struct MachineState {
   Index creation_before_flush = {};
   DatabaseStates databases = {};
   // The internal database number that the next flushed database gets.
-  std::uint32_t next_database_number = kDatabases;
+  std::uint32_t next_database_number = kStandardDatabaseCount;
   // Whether this node has deleted the shard's keys because its replica moved to another node (see
   // raft::Raft::is_empty).
   bool is_dropped = false;
@@ -125,22 +125,24 @@ struct MachineState {
   std::uint32_t imported_database = 0;  // since 1.1: 1 + the database that is imported into; 0: all
 
   // Returns whether an import into all databases is running.
-  [[nodiscard]] bool imports_all() const { return is_importing && imported_database == 0; }
+  [[nodiscard]] bool is_importing_all_databases() const {
+    return is_importing && imported_database == 0;
+  }
   // Returns whether an import into `database` is running.
-  [[nodiscard]] bool imports(std::uint32_t database) const {
-    return imports_all() || imported_database == database + 1;
+  [[nodiscard]] bool is_importing_database(std::uint32_t database) const {
+    return is_importing_all_databases() || imported_database == database + 1;
   }
 
   friend bool operator==(const MachineState&, const MachineState&) = default;
 };
 
 // The key of the row that stores the MachineState of a data group.
-inline constexpr std::string_view kDataStateKey{"\x00", 1};
+inline constexpr std::string_view kMachineStateRowKey{"\x00", 1};
 
 // Returns whether `state.databases` must be stored: a database other than 0 has keys, or any
 // database was flushed or swapped. It avoids branches, because every write calls it.
-[[nodiscard]] inline bool has_database_state(const MachineState& state) {
-  std::uint64_t changes = state.next_database_number ^ kDatabases;
+[[nodiscard]] inline bool must_store_database_states(const MachineState& state) {
+  std::uint64_t changes = state.next_database_number ^ kStandardDatabaseCount;
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
     changes |= database.key_count | (database.number ^ i);
   });
@@ -170,8 +172,8 @@ enum class OperationType : std::uint8_t {
   kSetMembership = 3,  // stores the member list; argument: a ClusterMembership record
   kSetShardMap = 4,    // stores the shard map; argument: a ShardMap record
   // The numbers 5, 6, 8 and 10 to 14 are not used.
-  kTime = 7,            // no arguments: only advances the state machine's clock
-  kKeepRemovals = 9,    // no arguments: starts recording key deletions, for WATCH
+  kAdvanceClock = 7,    // no arguments: only advances the state machine's clock
+  kTrackRemovals = 9,   // no arguments: starts recording key deletions, for WATCH
   kUsers = 15,          // changes ACL users; arguments: see kv/users.hpp
   kCommand = 16,        // runs one Redis command; arguments: its name and its arguments
   kTransaction = 17,    // runs a MULTI/EXEC block; arguments: see kv/transaction.hpp
@@ -186,15 +188,15 @@ enum class OperationType : std::uint8_t {
 };
 
 // Returns the format version of an operation in a 1.0 cluster, or 0 if the type is unknown.
-[[nodiscard]] constexpr std::uint32_t operation_version_of(OperationType type) {
+[[nodiscard]] constexpr std::uint32_t min_operation_version(OperationType type) {
   switch (type) {
     case OperationType::kSet:
     case OperationType::kDelete:
     case OperationType::kSetMembership:
     case OperationType::kSetShardMap:
       return 1;
-    case OperationType::kTime:
-    case OperationType::kKeepRemovals:
+    case OperationType::kAdvanceClock:
+    case OperationType::kTrackRemovals:
     case OperationType::kUsers:
     case OperationType::kCommand:
     case OperationType::kTransaction:
@@ -202,7 +204,7 @@ enum class OperationType : std::uint8_t {
     case OperationType::kOutbox:
     case OperationType::kMoveStep:
     case OperationType::kCommitStep:
-      return kDatabasesOperationVersion;
+      return kCommandOperationVersion;
     case OperationType::kScripts:
     case OperationType::kOutboxScripts:
     case OperationType::kCommitScripts:
@@ -223,14 +225,14 @@ enum class OperationType : std::uint8_t {
 
 // Identifies a published message (cluster/message_order.hpp).
 struct MessageId {
-  NodeId source = {};        // the publishing node, or log_source_id() for a script's message
+  NodeId source = {};        // the publishing node, or script_publisher_id() for a script's message
   std::uint64_t number = 0;  // the node's sequence number, or the log index; 0: no message
 
   friend bool operator==(const MessageId&, const MessageId&) = default;
 };
 // Returns the pseudo node id that is the MessageId::source of Pub/Sub messages from scripts in
 // `group`. No real node has this id.
-[[nodiscard]] constexpr NodeId log_source_id(GroupId group) {
+[[nodiscard]] constexpr NodeId script_publisher_id(GroupId group) {
   return NodeId{group <= kFirstDataGroup ? 0 : 1ULL << 63 | group.value};
 }
 
@@ -461,7 +463,7 @@ struct Origin {
   // it.
   [[nodiscard]] bool is_recorded() const { return !founders.empty() || !join_addr.empty(); }
   // Returns whether the node was first started to join an existing cluster.
-  [[nodiscard]] bool joins() const { return !join_addr.empty(); }
+  [[nodiscard]] bool has_join_address() const { return !join_addr.empty(); }
 
   friend bool operator==(const Origin&, const Origin&) = default;
 };
@@ -489,7 +491,7 @@ struct NodeIdentity {
 struct Hello {
   // The range of supported protocol versions. Both sides use the highest common one.
   std::uint32_t min_protocol_version = kMinProtocolVersion;
-  std::uint32_t max_protocol_version = kProtocolVersion;
+  std::uint32_t max_protocol_version = kMaxProtocolVersion;
   std::string cluster_id;          // the id of the sender's cluster; empty: not known yet
   std::uint64_t members_hash = 0;  // hash of initial_members, compared while there is no cluster id
   NodeId node_id;
@@ -499,8 +501,8 @@ struct Hello {
   std::string client_addr;
   std::string addr;                      // the sender's address for other nodes
   std::uint64_t membership_version = 0;  // version of the sender's member list; 0: it has none
-  std::uint32_t max_record_version = kRecordVersion;
-  Capabilities capabilities = kOwnCapabilities;
+  std::uint32_t max_record_version = kNewestRecordVersion;
+  Capabilities capabilities = kThisBuildCapabilities;
   std::uint16_t client_tls_port = 0;  // the TLS port for clients; 0: none
   std::string http_addr;              // the address of the sender's HTTP endpoint; empty: none
   // The node that the sender wants to reach; any other node refuses the stream. 0: any node.
@@ -651,7 +653,7 @@ struct ForwardedReply {
   std::string reply = {};
   std::vector<TraceStep> steps = {};  // the trace, if requested; parent steps come first
   bool was_slow = false;              // other entries had to wait for this write
-  std::string called = {};            // the commands that scripts called (CalledCommands)
+  std::string called = {};            // the commands that scripts called (ScriptCallRecorder)
 
   friend bool operator==(const ForwardedReply&, const ForwardedReply&) = default;
 };
@@ -661,7 +663,7 @@ using Forwarded = std::variant<ForwardedRequest, ForwardedReply>;
 // ---- Published messages (cluster/publishing.hpp) ------------------------------------------------
 
 // The kinds of Pub/Sub messages between nodes. The numbers must never change.
-enum class PublishedKind : std::uint8_t {
+enum class PubSubMessageKind : std::uint8_t {
   kMessage = 0,       // PUBLISH
   kShardMessage = 1,  // SPUBLISH
   kPause = 2,         // the sender has no subscribers: send it no messages
@@ -673,7 +675,7 @@ enum class PublishedKind : std::uint8_t {
 
 // A Pub/Sub message or control message from one node to another.
 struct Published {
-  PublishedKind kind = PublishedKind::kMessage;
+  PubSubMessageKind kind = PubSubMessageKind::kMessage;
   std::uint64_t number = 0;  // a message's sequence number, or the id of a request and its reply
   std::uint64_t channel_size_bytes = 0;  // length of the channel name at the start of `body`
   std::string body = {};
@@ -758,8 +760,8 @@ enum class AdminAction : std::uint8_t {
   kReshard = 6,         // divide all keys among `shards` shards
   kMove = 7,            // move `keys` to `shard`, or to a new shard if that is 0
   kCancelMoves = 8,
-  kCompact = 9,      // free the disk space of deleted data on the local node; never sent to a peer
-  kNoteBackup = 10,  // since 1.1: record that the backup taken at `backup_ms` is complete
+  kCompact = 9,  // free the disk space of deleted data on the local node; never sent to a peer
+  kRecordBackup = 10,  // since 1.1: record that the backup taken at `backup_ms` is complete
 };
 
 // A request to administer the cluster, for example to remove a node or to reshard.
@@ -772,7 +774,7 @@ struct AdminRequest {
   std::uint32_t shards = 0;
   bool keeps_database_0 = false;  // kReshard: keep database 0 in one shard
   std::optional<KeySet> keys = {};
-  // For kNoteBackup: the time at which the backup was taken.
+  // For kRecordBackup: the time at which the backup was taken.
   std::uint64_t backup_ms = 0;
 
   friend bool operator==(const AdminRequest&, const AdminRequest&) = default;

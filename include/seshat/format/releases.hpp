@@ -2,7 +2,7 @@
 // seshat/format/releases.hpp - the formats of each version, to tell whether an older version could
 // read what a newer one has written.
 //
-//   can_read("1.0.0", "1.1.0")     false: 1.1.0 writes newer records and operations
+//   can_read_data_of("1.0.0", "1.1.0")     false: 1.1.0 writes newer records and operations
 //
 // Whenever a format changes, the version has to change, too (version.hpp). The static_assert below
 // and tests/unit/format/releases_test.cpp fail otherwise.
@@ -24,9 +24,9 @@ namespace seshat {
 struct Release {
   std::string_view version;
   // The release's newest format versions: for stored records, log operations and the peer protocol.
-  std::uint32_t record;
-  std::uint32_t operation;
-  std::uint32_t protocol;
+  std::uint32_t record_version;
+  std::uint32_t operation_version;
+  std::uint32_t protocol_version;
 };
 
 // All releases since 1.0.0. The last row is this program. Never change the row of a past release.
@@ -36,9 +36,10 @@ inline constexpr auto kReleases = std::to_array<Release>({
 });
 
 static_assert(
-    kReleases.back().version == kVersion && kReleases.back().record == kRecordVersion &&
-        kReleases.back().operation == operation_version_in(ClusterVersion::kNewest) &&
-        kReleases.back().protocol == kProtocolVersion,
+    kReleases.back().version == kVersion &&
+        kReleases.back().record_version == kNewestRecordVersion &&
+        kReleases.back().operation_version == operation_format_version(ClusterVersion::kNewest) &&
+        kReleases.back().protocol_version == kMaxProtocolVersion,
     "a format or the version has changed: raise the version in version.hpp, and add a row "
     "to kReleases");
 
@@ -54,16 +55,16 @@ static_assert(
 
 // Returns whether release `reader` can read a data directory that release `writer` has written.
 // Returns false if either release is unknown.
-[[nodiscard]] constexpr bool can_read(std::string_view reader, std::string_view writer) {
+[[nodiscard]] constexpr bool can_read_data_of(std::string_view reader, std::string_view writer) {
   const Release* reads = find_release(reader);
   const Release* writes = find_release(writer);
-  return reads != nullptr && writes != nullptr && reads->record >= writes->record &&
-         reads->operation >= writes->operation;
+  return reads != nullptr && writes != nullptr && reads->record_version >= writes->record_version &&
+         reads->operation_version >= writes->operation_version;
 }
 
 // Returns whether version `a` is older than `b`: "1.9.0" is older than "1.10.0". An empty version
 // counts as the oldest.
-[[nodiscard]] inline bool is_older(std::string_view a, std::string_view b) {
+[[nodiscard]] inline bool is_older_version(std::string_view a, std::string_view b) {
   const auto numbers = [](std::string_view version) {
     std::array<std::uint32_t, 3> parts{};
     const char* at = version.data();
@@ -77,7 +78,7 @@ static_assert(
   return numbers(a) < numbers(b);
 }
 
-inline constexpr std::string_view kDataIsTooOld =
+inline constexpr std::string_view kDataTooOldError =
     "the data is from a release before 1.0: upgrade all nodes to seshat 1.0 first, and then to "
     "this release";
 

@@ -49,32 +49,33 @@
 namespace seshat {
 
 // The first byte of a row key, which says what the row stores. Keys with a "Numbered" prefix also
-// contain a database id (DatabaseState::number); the others imply id 0.
+// contain a database id (DatabaseState::database_number); the others imply id 0.
 inline constexpr char kValuePrefix = '\x10';
-inline constexpr char kNumberedValuePrefix = '\x11';
+inline constexpr char kValueWithDatabasePrefix = '\x11';
 inline constexpr char kExpiryPrefix = '\x20';
 // The prefix of expiry index rows whose keys contain a database number.
-inline constexpr char kNumberedExpiryPrefix = '\x21';
+inline constexpr char kExpiryWithDatabasePrefix = '\x21';
 // The prefix of the rows that record when keys were last removed, for WATCH.
-inline constexpr char kRemovalPrefix = '\x30';
+inline constexpr char kLastRemovalRowPrefix = '\x30';
 // The key of the row that stores the progress of an import (kv/commands/import.hpp).
-inline constexpr std::string_view kImportKey = "\x79";
-inline constexpr std::size_t kValueKeyHeadBytes = 9;  // size of the prefix, slot and hash
+inline constexpr std::string_view kImportProgressRowKey = "\x79";
+inline constexpr std::size_t kValueKeyHeaderBytes = 9;  // size of the prefix, slot and hash
 // The size of the prefix, expiry time, slot and hash in a key of the expiry index.
-inline constexpr std::size_t kExpiryKeyHeadBytes = 17;
+inline constexpr std::size_t kExpiryKeyHeaderBytes = 17;
 // The size of two fields that a row key has only if its database id is not 0: a reserved "copy"
 // field and the database id.
-inline constexpr std::size_t kCopyAndDatabaseBytes = 8;
+inline constexpr std::size_t kDatabaseFieldsBytes = 8;
 
 // Returns the 64-bit FNV-1a hash of `key`. The function must never change, because row keys on disk
 // contain 48 bits of the hash.
 [[nodiscard]] inline std::uint64_t key_hash(std::string_view key) { return fnv1a(key); }
-// Writes the row key of a user's key to `out`. `number` is the DatabaseState::number of its
+// Writes the row key of a user's key to `out`. `number` is the DatabaseState::database_number of its
 // database, and `slot` must be slot_of(key).
-inline void value_key(std::uint32_t number, Slot slot, std::string_view key, std::string& out) {
+inline void build_value_row_key(std::uint32_t number, Slot slot, std::string_view key,
+                                std::string& out) {
   const std::uint64_t hash = key_hash(key);
   if (number != 0) {
-    out.assign(1, kNumberedValuePrefix);
+    out.assign(1, kValueWithDatabasePrefix);
     append_big_endian(out, slot, 2);
     append_big_endian(out, number, 8);
     append_big_endian(out, hash, 6);
@@ -82,33 +83,33 @@ inline void value_key(std::uint32_t number, Slot slot, std::string_view key, std
     return;
   }
   const std::uint64_t position = std::uint64_t{slot} << 48 | hash << 16 >> 16;
-  std::array<char, kValueKeyHeadBytes> head{kValuePrefix};
-  std::ranges::copy(big_endian(position), head.begin() + 1);
+  std::array<char, kValueKeyHeaderBytes> head{kValuePrefix};
+  std::ranges::copy(to_big_endian(position), head.begin() + 1);
   out.assign(head.data(), head.size());
   out.append(key);
 }
 
 // The parts of a value's row key.
-struct ValueKeyParts {
-  std::uint32_t copy = 0;      // reserved for several copies of a slot; always 0 today
-  std::uint32_t number = 0;    // the database's id (DatabaseState::number)
-  std::uint64_t position = 0;  // slot and hash, by which the rows of a database are sorted
+struct ValueRowKeyParts {
+  std::uint32_t slot_copy = 0;        // reserved for several copies of a slot; always 0 today
+  std::uint32_t database_number = 0;  // the database's id (DatabaseState::database_number)
+  std::uint64_t slot_and_hash = 0;    // slot and hash, by which the rows of a database are sorted
   std::string_view key;
 };
 // Splits the row key of a value into its parts. Returns nullopt if `row` is not the key of a value.
-[[nodiscard]] inline std::optional<ValueKeyParts> parse_value_key(std::string_view row) {
-  const bool is_numbered = row.starts_with(kNumberedValuePrefix);
-  const std::size_t head_bytes = kValueKeyHeadBytes + (is_numbered ? kCopyAndDatabaseBytes : 0);
+[[nodiscard]] inline std::optional<ValueRowKeyParts> parse_value_row_key(std::string_view row) {
+  const bool is_numbered = row.starts_with(kValueWithDatabasePrefix);
+  const std::size_t head_bytes = kValueKeyHeaderBytes + (is_numbered ? kDatabaseFieldsBytes : 0);
   if (row.size() < head_bytes || !(is_numbered || row.starts_with(kValuePrefix))) {
     return std::nullopt;
   }
-  ValueKeyParts place;
+  ValueRowKeyParts place;
   if (is_numbered) {
-    place.copy = static_cast<std::uint32_t>(read_big_endian(row.substr(3, 4)));
-    place.number = static_cast<std::uint32_t>(read_big_endian(row.substr(7, 4)));
+    place.slot_copy = static_cast<std::uint32_t>(read_big_endian(row.substr(3, 4)));
+    place.database_number = static_cast<std::uint32_t>(read_big_endian(row.substr(7, 4)));
   }
   const std::uint64_t slot = read_big_endian(row.substr(1, 2));
-  place.position = slot << 48 | read_big_endian(row.substr(head_bytes - 6, 6));
+  place.slot_and_hash = slot << 48 | read_big_endian(row.substr(head_bytes - 6, 6));
   place.key = row.substr(head_bytes);
   return place;
 }
@@ -117,51 +118,53 @@ struct ValueKeyParts {
 [[nodiscard]] inline std::string first_row_key_at(std::uint32_t number, std::uint64_t position) {
   std::string bytes;
   append_big_endian(bytes, position, 8);
-  std::string row(1, number == 0 ? kValuePrefix : kNumberedValuePrefix);
+  std::string row(1, number == 0 ? kValuePrefix : kValueWithDatabasePrefix);
   row.append(bytes, 0, 2);
   if (number != 0) append_big_endian(row, number, 8);
   return row.append(bytes, 2);
 }
 
-// Writes to `out` the key under which the expiry index lists the value at `value_key`. The key
-// begins with kExpiryPrefix or kNumberedExpiryPrefix.
-inline void expiry_key(std::uint64_t expires_at_ms, std::string_view value_key, std::string& out) {
-  out.assign(1,
-             value_key.starts_with(kNumberedValuePrefix) ? kNumberedExpiryPrefix : kExpiryPrefix);
+// Writes to `out` the key under which the expiry index lists the value at `build_value_row_key`. The key
+// begins with kExpiryPrefix or kExpiryWithDatabasePrefix.
+inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view value_key,
+                                 std::string& out) {
+  out.assign(1, value_key.starts_with(kValueWithDatabasePrefix) ? kExpiryWithDatabasePrefix
+                                                                : kExpiryPrefix);
   append_big_endian(out, expires_at_ms, 8);
   out.append(value_key.substr(1));
 }
 
 // Returns the expiry time in a key of the expiry index. The key must be at least
-// kExpiryKeyHeadBytes long.
-[[nodiscard]] inline std::uint64_t expiry_of(std::string_view expiry_key) {
+// kExpiryKeyHeaderBytes long.
+[[nodiscard]] inline std::uint64_t parse_expiry_time_ms(std::string_view expiry_key) {
   return read_big_endian(expiry_key.substr(1, sizeof(std::uint64_t)));
 }
 
 // Returns the row key of the value that a key of the expiry index refers to.
-[[nodiscard]] inline std::string value_key_of(std::string_view expiry_key) {
-  const bool is_numbered = expiry_key.starts_with(kNumberedExpiryPrefix);
-  std::string key(1, is_numbered ? kNumberedValuePrefix : kValuePrefix);
+[[nodiscard]] inline std::string value_row_key_of(std::string_view expiry_key) {
+  const bool is_numbered = expiry_key.starts_with(kExpiryWithDatabasePrefix);
+  std::string key(1, is_numbered ? kValueWithDatabasePrefix : kValuePrefix);
   return key.append(expiry_key.substr(1 + sizeof(std::uint64_t)));
 }
 
-// Returns the key of the row that records when the value at `value_key` was last deleted. Values
+// Returns the key of the row that records when the value at `build_value_row_key` was last deleted. Values
 // whose hashes end in the same 16 bits share one row. The database id `number` is mixed into the
 // hash, so that equal keys in two databases rarely share a row.
-[[nodiscard]] inline std::string removal_key(std::uint32_t number, std::string_view value_key) {
+[[nodiscard]] inline std::string last_removal_row_key(std::uint32_t number,
+                                                      std::string_view value_key) {
   constexpr std::uint32_t kHashMultiplier = 0x9e37;  // 2^16 divided by the golden ratio
-  const std::size_t at = (number == 0 ? 0 : kCopyAndDatabaseBytes) + kValueKeyHeadBytes - 2;
+  const std::size_t at = (number == 0 ? 0 : kDatabaseFieldsBytes) + kValueKeyHeaderBytes - 2;
   const std::uint64_t hash =
       read_big_endian(value_key.substr(at, 2)) + std::uint64_t{number} * kHashMultiplier;
-  return {kRemovalPrefix, static_cast<char>(hash >> 8), static_cast<char>(hash)};
+  return {kLastRemovalRowPrefix, static_cast<char>(hash >> 8), static_cast<char>(hash)};
 }
 
 // Reads the MachineState of a data group. If it is absent, returns kAbsent and sets `state` to
 // that of an empty group.
-[[nodiscard]] inline Lookup read_data_state(const OrderedMap& map, std::string& storage,
-                                            MachineState& state) {
+[[nodiscard]] inline Lookup read_machine_state(const OrderedMap& map, std::string& storage,
+                                               MachineState& state) {
   state = {};
-  const Lookup lookup = map.get(kDataStateKey, storage);
+  const Lookup lookup = map.get(kMachineStateRowKey, storage);
   if (lookup != Lookup::kFound) return lookup;
   Result<MachineState> decoded = codec::decode_machine_state(storage);
   if (!decoded) return Lookup::kFailed;

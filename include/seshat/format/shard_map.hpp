@@ -32,7 +32,7 @@ namespace seshat {
 
 // Returns the initial shard map of a cluster with `shards` shards. The initial members use this map
 // until their first leader has assigned the replicas and committed a map.
-[[nodiscard]] inline ShardMap founding_map(std::uint32_t shards) {
+[[nodiscard]] inline ShardMap initial_shard_map(std::uint32_t shards) {
   const bool are_placed = shards > 1;
   const std::uint32_t count = std::max(shards, 1U);
   ShardMap map;
@@ -45,7 +45,7 @@ namespace seshat {
     map.shards.push_back(
         {.id = {map.other_groups.size() + i}, .slots = {slots}, .is_placed = are_placed});
   }
-  for (std::uint32_t i = 1; i < (are_placed ? kMaxDatabases : kDatabases); ++i) {
+  for (std::uint32_t i = 1; i < (are_placed ? kMaxDatabases : kStandardDatabaseCount); ++i) {
     map.shards[(i - 1) % count].databases.push_back(i);
   }
   return map;
@@ -54,9 +54,9 @@ namespace seshat {
 // Completes a shard map that was written before release 1.0, by adding the system group and the
 // databases. An old map lists only the slots and replicas of its one shard, and the upgrade to 1.0
 // did not rewrite it. Newer maps are returned unchanged.
-[[nodiscard]] inline ShardMap with_missing_groups(ShardMap map) {
+[[nodiscard]] inline ShardMap upgrade_legacy_shard_map(ShardMap map) {
   if (!map.other_groups.empty() && !map.shards.empty()) return map;
-  ShardMap complete = founding_map(1);
+  ShardMap complete = initial_shard_map(1);
   complete.replication_factor = map.replication_factor;
   if (!map.shards.empty()) complete.shards[0].replicas = map.shards[0].replicas;
   return complete;
@@ -83,13 +83,13 @@ namespace seshat {
 }
 
 // Returns the number of shards with which the cluster was created.
-[[nodiscard]] inline std::uint32_t founding_shards(const ShardMap& map) {
+[[nodiscard]] inline std::uint32_t initial_shard_count(const ShardMap& map) {
   return map.founding_shards != 0 ? map.founding_shards
                                   : static_cast<std::uint32_t>(map.shards.size());
 }
 
 // Returns whether keys are moving between shards, or a resharding plan still has keys to move.
-[[nodiscard]] inline bool is_moving(const ShardMap& map) {
+[[nodiscard]] inline bool has_pending_key_moves(const ShardMap& map) {
   return map.move || (map.plan && !map.plan->targets.empty());
 }
 
@@ -124,17 +124,17 @@ namespace seshat {
 }
 
 // Returns "one shard" or "N shards", for messages.
-[[nodiscard]] inline std::string shards_text(std::size_t count) {
+[[nodiscard]] inline std::string format_shard_count(std::size_t count) {
   return count > 1 ? std::to_string(count) + " shards" : "one shard";
 }
 
 // A ShardMap with lookup tables from slots and databases to shards.
 class RoutingTable {
  public:
-  // Builds the lookup tables. `is_known` is false on a joining node, which has no map yet and must
+  // Builds the lookup tables. `has_shard_map` is false on a joining node, which has no map yet and must
   // not route requests.
-  explicit RoutingTable(ShardMap map = founding_map(1), bool is_known = true)
-      : map_(std::move(map)), is_known_(is_known) {
+  explicit RoutingTable(ShardMap map = initial_shard_map(1), bool is_known = true)
+      : map_(std::move(map)), has_shard_map_(is_known) {
     for (const GroupInfo& shard : map_.shards) {
       const auto id = static_cast<std::uint8_t>(shard.id.value);
       if (shard.has_keys()) shards_.push_back(shard.id);
@@ -152,13 +152,13 @@ class RoutingTable {
 
   [[nodiscard]] const ShardMap& map() const { return map_; }
   // Returns whether this node has the cluster's shard map. A joining node has none yet.
-  [[nodiscard]] bool is_known() const { return is_known_; }
+  [[nodiscard]] bool has_shard_map() const { return has_shard_map_; }
   // Returns the last shard map version in which keys changed their shard or key_scope_of() changed.
   [[nodiscard]] std::uint64_t routing_epoch() const { return map_.routing_epoch; }
   // Returns whether kFirstDataGroup has all keys, so that the cluster acts like one Redis server.
-  [[nodiscard]] bool has_one_owner() const { return key_scope_ == KeyScope::Kind::kAll; }
+  [[nodiscard]] bool is_unsharded_cluster() const { return key_scope_ == KeyScope::Kind::kAll; }
   // Returns the group with this id, or null if the map has none.
-  [[nodiscard]] const GroupInfo* find(GroupId id) const {
+  [[nodiscard]] const GroupInfo* find_group(GroupId id) const {
     for (const auto* groups : {&map_.shards, &map_.other_groups}) {
       const auto found = std::ranges::find(*groups, id, &GroupInfo::id);
       if (found != groups->end()) return &*found;
@@ -170,7 +170,7 @@ class RoutingTable {
   [[nodiscard]] const std::vector<GroupId>& shards() const { return shards_; }
   [[nodiscard]] const std::vector<GroupId>& data_groups() const { return data_groups_; }
   // Returns the number of databases.
-  [[nodiscard]] std::uint32_t databases() const { return database_count_; }
+  [[nodiscard]] std::uint32_t database_count() const { return database_count_; }
 
   // Returns the shard that owns the keys of `slot` in `database`. Only database 0 is divided by
   // slot; for other databases, `slot` is ignored.
@@ -184,17 +184,17 @@ class RoutingTable {
   }
   // Returns the rule for which keys a single log entry may combine in `database`, such as only keys
   // of the same slot.
-  [[nodiscard]] KeyScope::Kind scope_of(std::uint32_t database) const {
-    return database == 0 || has_one_owner() ? key_scope_ : KeyScope::Kind::kDatabase;
+  [[nodiscard]] KeyScope::Kind key_scope_for(std::uint32_t database) const {
+    return database == 0 || is_unsharded_cluster() ? key_scope_ : KeyScope::Kind::kDatabase;
   }
   // Returns whether the keys of `database` are divided among shards by hash slot.
   [[nodiscard]] bool is_sharded(std::uint32_t database) const {
-    return scope_of(database) == KeyScope::Kind::kSlot;
+    return key_scope_for(database) == KeyScope::Kind::kSlot;
   }
 
  private:
   ShardMap map_;
-  bool is_known_;
+  bool has_shard_map_;
   // Which keys of database 0 one request may use together, for example only those of one slot.
   KeyScope::Kind key_scope_ = key_scope_of(map_);
   std::uint32_t database_count_ = 1;

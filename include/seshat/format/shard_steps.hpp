@@ -103,7 +103,7 @@ struct Ownership {
   GroupId kept_for;                // the shard that received the keys; set if `role` is kKeeping
 
   // Returns whether the shard takes part in a key move that it has not committed or cancelled yet.
-  [[nodiscard]] bool awaits_decision() const {
+  [[nodiscard]] bool has_undecided_move() const {
     return role == Role::kSending || role == Role::kReceiving;
   }
 };
@@ -174,7 +174,7 @@ struct TransactionRow {
 
 // Decodes the CommitStep in `operation`. Returns nullopt if the operation is damaged or has another
 // type.
-[[nodiscard]] inline std::optional<CommitStep> commit_step_of(const Operation& operation) {
+[[nodiscard]] inline std::optional<CommitStep> decode_commit_step(const Operation& operation) {
   CommitStep step;
   const bool ok = is_commit_step(operation.type) && !operation.arguments.empty() &&
                   protobuf::decode<proto::CommitStep>(operation.arguments[0], step) &&
@@ -183,7 +183,7 @@ struct TransactionRow {
 }
 
 // Decodes the MoveStep in `operation`. Returns nullopt if there is no valid one.
-[[nodiscard]] inline std::optional<MoveStep> move_step_of(const Operation& operation) {
+[[nodiscard]] inline std::optional<MoveStep> decode_move_step(const Operation& operation) {
   MoveStep step;
   const bool ok =
       operation.type == OperationType::kMoveStep && operation.arguments.size() == 1 &&

@@ -33,7 +33,7 @@ struct SnapshotRows {
   // The rows, encoded by append_row().
   std::string rows;
   std::string last_key;
-  bool last = false;  // whether `rows` ends the snapshot
+  bool is_last_chunk = false;  // whether `rows` ends the snapshot
 };
 
 // Reads a complete snapshot from this node's disk. Calls may block, and must not overlap.
@@ -79,14 +79,14 @@ inline void append_row(std::string_view key, std::string_view value, std::string
 }
 
 inline bool take_row(std::string_view& rows, std::string_view& key, std::string_view& value) {
-  constexpr std::size_t kLengthsSizeBytes = 8;
-  if (rows.size() < kLengthsSizeBytes) return false;
+  constexpr std::size_t kRowHeaderBytes = 8;
+  if (rows.size() < kRowHeaderBytes) return false;
   const std::size_t key_size = read_little_endian(rows.substr(0, 4));
   const std::size_t value_size = read_little_endian(rows.substr(4, 4));
-  if (rows.size() - kLengthsSizeBytes < key_size + value_size) return false;
-  key = rows.substr(kLengthsSizeBytes, key_size);
-  value = rows.substr(kLengthsSizeBytes + key_size, value_size);
-  rows.remove_prefix(kLengthsSizeBytes + key_size + value_size);
+  if (rows.size() - kRowHeaderBytes < key_size + value_size) return false;
+  key = rows.substr(kRowHeaderBytes, key_size);
+  value = rows.substr(kRowHeaderBytes + key_size, value_size);
+  rows.remove_prefix(kRowHeaderBytes + key_size + value_size);
   return true;
 }
 

@@ -7,8 +7,8 @@
 //
 //   wire::Writer out(text, size_bytes);          wire::Reader in(text);
 //   out.number(1, version);                      while (in.next()) {
-//   out.bytes(5, data);                            if (in.field() == 1) in.take(version);
-//   out.flush();                                   if (in.field() == 5) in.take(data);
+//   out.bytes(5, data);                            if (in.field_number() == 1) in.read_value(version);
+//   out.flush();                                   if (in.field_number() == 5) in.read_value(data);
 //                                                }
 //                                                if (!in.ok()) return damaged;
 //
@@ -46,21 +46,21 @@ inline constexpr std::size_t kMaxVarintSizeBytes = 10;
 }
 
 // Returns the protobuf tag for a field number and wire type.
-[[nodiscard]] constexpr std::uint32_t tag(std::uint32_t field, Type type) {
+[[nodiscard]] constexpr std::uint32_t make_tag(std::uint32_t field, Type type) {
   return field << 3 | static_cast<std::uint32_t>(type);
 }
 
 // Counts the bytes that a Writer would write.
-class Size {
+class SizeCounter {
  public:
   // Adds the encoded size of an integer field. The value 0 is not encoded.
   void number(std::uint32_t field, std::uint64_t value) {
     if (value == 0) return;
-    size_bytes_ += varint_size_bytes(tag(field, Type::kVarint)) + varint_size_bytes(value);
+    size_bytes_ += varint_size_bytes(make_tag(field, Type::kVarint)) + varint_size_bytes(value);
   }
   void number(std::uint32_t field, std::optional<std::uint64_t> value) {
     if (!value) return;
-    size_bytes_ += varint_size_bytes(tag(field, Type::kVarint)) + varint_size_bytes(*value);
+    size_bytes_ += varint_size_bytes(make_tag(field, Type::kVarint)) + varint_size_bytes(*value);
   }
   // Adds the size of a bytes field. An empty value takes no space.
   void bytes(std::uint32_t field, std::string_view value) {
@@ -73,7 +73,7 @@ class Size {
   }
   // Counts the tag and length prefix of a bytes field, without its contents.
   void head(std::uint32_t field, std::size_t size_bytes) {
-    size_bytes_ += varint_size_bytes(tag(field, Type::kBytes)) + varint_size_bytes(size_bytes);
+    size_bytes_ += varint_size_bytes(make_tag(field, Type::kBytes)) + varint_size_bytes(size_bytes);
   }
   // Adds `size_bytes` to the total, for content whose size the caller already knows.
   void skip(std::size_t size_bytes) { size_bytes_ += size_bytes; }
@@ -100,11 +100,11 @@ class Writer {
 
   // Writes a varint field, unless `value` is 0.
   void number(std::uint32_t field, std::uint64_t value) {
-    if (value != 0) write_tag_and_varint(tag(field, Type::kVarint), value);
+    if (value != 0) write_tag_and_varint(make_tag(field, Type::kVarint), value);
   }
   // Writes a varint field, even a 0, unless `value` is nullopt.
   void number(std::uint32_t field, std::optional<std::uint64_t> value) {
-    if (value) write_tag_and_varint(tag(field, Type::kVarint), *value);
+    if (value) write_tag_and_varint(make_tag(field, Type::kVarint), *value);
   }
   // Writes a length-delimited field, unless `value` is empty.
   void bytes(std::uint32_t field, std::string_view value) {
@@ -118,18 +118,18 @@ class Writer {
   }
   // Begins a field of `size_bytes` bytes, which the caller writes next.
   void head(std::uint32_t field, std::size_t size_bytes) {
-    write_tag_and_varint(tag(field, Type::kBytes), size_bytes);
+    write_tag_and_varint(make_tag(field, Type::kBytes), size_bytes);
   }
   void flush();
 
  private:
   void write_tag_and_varint(std::uint32_t tag, std::uint64_t number) {
     if (buffered_bytes_ + 2 * kMaxVarintSizeBytes > kBufferSizeBytes) flush();
-    varint(tag);
-    varint(number);
+    write_varint(tag);
+    write_varint(number);
   }
   // Appends `number` to the buffer as a varint. The buffer must have room for it.
-  void varint(std::uint64_t number) {
+  void write_varint(std::uint64_t number) {
     char* at = buffer_.data() + buffered_bytes_;
     for (; number >= 0x80; number >>= 7) *at++ = static_cast<char>(number | 0x80);
     *at++ = static_cast<char>(number);
@@ -150,49 +150,51 @@ class Reader {
   explicit Reader(std::string_view bytes)
       : cursor_(bytes.data()), end_(bytes.data() + bytes.size()) {}
 
-  // Moves to the next field. Returns false at the end, if the input is invalid, or after refuse().
+  // Moves to the next field. Returns false at the end, if the input is invalid, or after mark_invalid().
   [[nodiscard]] bool next();
   // Returns the protobuf field number of the current field.
-  [[nodiscard]] std::uint32_t field() const { return field_; }
+  [[nodiscard]] std::uint32_t field_number() const { return field_number_; }
 
   // Copies the current field into `value`. A wrong type, or a number that does not fit, makes the
   // input invalid.
-  void take(std::uint64_t& value) {
-    if (type_ != Type::kVarint) return refuse();
-    value = number_;
+  void read_value(std::uint64_t& value) {
+    if (type_ != Type::kVarint) return mark_invalid();
+    value = varint_value_;
   }
-  void take(std::uint32_t& value) {
-    if (type_ != Type::kVarint || number_ > std::numeric_limits<std::uint32_t>::max()) {
-      return refuse();
+  void read_value(std::uint32_t& value) {
+    if (type_ != Type::kVarint || varint_value_ > std::numeric_limits<std::uint32_t>::max()) {
+      return mark_invalid();
     }
-    value = static_cast<std::uint32_t>(number_);
+    value = static_cast<std::uint32_t>(varint_value_);
   }
   // Reads the current field as a bool. Any number except 0 is true.
-  void take(bool& value) {
-    if (type_ != Type::kVarint) return refuse();
-    value = number_ != 0;
+  void read_value(bool& value) {
+    if (type_ != Type::kVarint) return mark_invalid();
+    value = varint_value_ != 0;
   }
-  void take(std::string_view& value) {
-    if (type_ != Type::kBytes) return refuse();
-    value = bytes_;
+  void read_value(std::string_view& value) {
+    if (type_ != Type::kBytes) return mark_invalid();
+    value = bytes_value_;
   }
   // Calls visit(number) for each number in the current field, which is either a single varint or a
   // packed list.
   template <class Visit>
-  void take_each(Visit visit);
+  void for_each_number(Visit visit);
   // Marks the input as invalid, and stops reading. Callers use it to reject a value.
-  void refuse() {
+  void mark_invalid() {
     ok_ = false;
     cursor_ = end_;
   }
 
   // Returns the number of bytes after the current field.
-  [[nodiscard]] std::size_t left_bytes() const { return static_cast<std::size_t>(end_ - cursor_); }
+  [[nodiscard]] std::size_t remaining_bytes() const {
+    return static_cast<std::size_t>(end_ - cursor_);
+  }
   // Returns whether the input was valid so far. The result is final once next() has returned false.
   [[nodiscard]] bool ok() const { return ok_; }
 
  private:
-  [[nodiscard]] bool varint(std::uint64_t& value) {
+  [[nodiscard]] bool read_varint(std::uint64_t& value) {
     if (cursor_ == end_ || static_cast<unsigned char>(*cursor_) >= 0x80)
       return read_long_varint(value);
     value = static_cast<unsigned char>(*cursor_++);
@@ -213,16 +215,16 @@ class Reader {
     return false;
   }
   [[nodiscard]] bool read_payload() {
-    if (type_ == Type::kVarint) return varint(number_);
+    if (type_ == Type::kVarint) return read_varint(varint_value_);
     std::uint64_t size_bytes = 0;
-    if (type_ == Type::kBytes) return varint(size_bytes) && read_bytes(size_bytes);
+    if (type_ == Type::kBytes) return read_varint(size_bytes) && read_bytes(size_bytes);
     if (type_ == Type::kFixed64) return read_bytes(8);
     return type_ == Type::kFixed32 &&
            read_bytes(4);  // protobuf groups and unknown types are invalid
   }
   [[nodiscard]] bool read_bytes(std::uint64_t size_bytes) {
-    if (size_bytes > left_bytes()) return false;
-    bytes_ = {cursor_, static_cast<std::size_t>(size_bytes)};
+    if (size_bytes > remaining_bytes()) return false;
+    bytes_value_ = {cursor_, static_cast<std::size_t>(size_bytes)};
     cursor_ += size_bytes;
     return true;
   }
@@ -231,9 +233,9 @@ class Reader {
   const char* end_;
   bool ok_ = true;
   Type type_ = Type::kVarint;
-  std::uint32_t field_ = 0;
-  std::uint64_t number_ = 0;  // the current field's value, if the field is a varint
-  std::string_view bytes_;    // the current field's value, if the field is not a varint
+  std::uint32_t field_number_ = 0;
+  std::uint64_t varint_value_ = 0;  // the current field's value, if the field is a varint
+  std::string_view bytes_value_;    // the current field's value, if the field is not a varint
 };
 
 // =================================================================================================
@@ -259,21 +261,21 @@ inline bool Reader::next() {
   } else if (!read_long_varint(tag) || tag > std::numeric_limits<std::uint32_t>::max()) {
     tag = 0;
   }
-  field_ = static_cast<std::uint32_t>(tag >> 3);
+  field_number_ = static_cast<std::uint32_t>(tag >> 3);
   type_ = static_cast<Type>(tag & 7);
-  if (field_ != 0 && read_payload()) return true;
-  refuse();
+  if (field_number_ != 0 && read_payload()) return true;
+  mark_invalid();
   return false;
 }
 
 template <class Visit>
-void Reader::take_each(Visit visit) {
-  if (type_ == Type::kVarint) return visit(number_);
-  if (type_ != Type::kBytes) return refuse();
-  Reader numbers(bytes_);
+void Reader::for_each_number(Visit visit) {
+  if (type_ == Type::kVarint) return visit(varint_value_);
+  if (type_ != Type::kBytes) return mark_invalid();
+  Reader numbers(bytes_value_);
   while (numbers.cursor_ != numbers.end_) {
     std::uint64_t number = 0;
-    if (!numbers.varint(number)) return refuse();
+    if (!numbers.read_varint(number)) return mark_invalid();
     visit(number);
   }
 }

@@ -40,7 +40,7 @@ inline constexpr std::string_view kValueTooLarge = "ERR value too large";
 inline constexpr std::uint64_t kRedisMaxValueBytes = 512ULL << 20;
 
 // Returns whether a value may have this size. If not, writes an error reply.
-inline bool fits(const WriteCall& call, std::uint64_t size_bytes) {
+inline bool check_value_size(const WriteCall& call, std::uint64_t size_bytes) {
   if (size_bytes <= call.max_value_size_bytes) return true;
   call.reply.error(size_bytes > kRedisMaxValueBytes
                        ? "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
@@ -49,33 +49,34 @@ inline bool fits(const WriteCall& call, std::uint64_t size_bytes) {
 }
 
 // Writes WRONGTYPE and returns true if `value` is not a string. Null (an absent key) is accepted.
-// The value must come from Keyspace::get_string() or get_strings().
-inline bool refuses(const StoredValue* value, resp::Writer& reply) {
+// The value must come from Keyspace::get_string() or visit_string_values().
+inline bool reply_if_not_string(const StoredValue* value, resp::Writer& reply) {
   if (value == nullptr || value->type == ValueType::kString) return false;
   reply.error(kWrongType);
   return true;
 }
 
-inline constexpr std::int64_t kMinDatabase = std::numeric_limits<std::int32_t>::min();
-inline constexpr std::int64_t kMaxDatabase = std::numeric_limits<std::int32_t>::max();
+inline constexpr std::int64_t kMinDatabaseArgument = std::numeric_limits<std::int32_t>::min();
+inline constexpr std::int64_t kMaxDatabaseArgument = std::numeric_limits<std::int32_t>::max();
 // Parses a database index as Redis does, without checking that the database exists. Returns nullopt
 // if `text` is not a 32-bit integer.
-inline std::optional<std::int64_t> parse_database(std::string_view text) {
+inline std::optional<std::int64_t> parse_database_index(std::string_view text) {
   const auto database = resp::parse_integer(text);
-  const bool fits = database && *database >= kMinDatabase && *database <= kMaxDatabase;
+  const bool fits =
+      database && *database >= kMinDatabaseArgument && *database <= kMaxDatabaseArgument;
   return fits ? database : std::nullopt;
 }
 
-// Returns Redis' error text for a `text` that parse_database() has refused.
-inline std::string database_error(std::string_view text) {
+// Returns Redis' error text for a `text` that parse_database_index() has refused.
+inline std::string database_index_error(std::string_view text) {
   if (!resp::parse_integer(text)) return std::string(kNotAnInteger);
-  return "ERR value is out of range, value must between " + std::to_string(kMinDatabase) + " and " +
-         std::to_string(kMaxDatabase);
+  return "ERR value is out of range, value must between " + std::to_string(kMinDatabaseArgument) +
+         " and " + std::to_string(kMaxDatabaseArgument);
 }
 
 // Parses an integer. On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<std::int64_t> integer(resp::Writer& reply,
-                                                         std::string_view text) {
+[[nodiscard]] inline std::optional<std::int64_t> parse_integer_or_reply(resp::Writer& reply,
+                                                                        std::string_view text) {
   const auto number = resp::parse_integer(text);
   if (!number) reply.error(kNotAnInteger);
   return number;
@@ -83,10 +84,10 @@ inline std::string database_error(std::string_view text) {
 
 // Parses an integer of at least `minimum`. On failure, writes the error `problem` and returns
 // nullopt.
-[[nodiscard]] inline std::optional<std::int64_t> parse_at_least(resp::Writer& reply,
-                                                                std::string_view text,
-                                                                std::int64_t minimum,
-                                                                std::string_view problem) {
+[[nodiscard]] inline std::optional<std::int64_t> parse_integer_at_least(resp::Writer& reply,
+                                                                        std::string_view text,
+                                                                        std::int64_t minimum,
+                                                                        std::string_view problem) {
   const auto number = resp::parse_integer(text);
   if (number && *number >= minimum) return number;
   reply.error(problem);
@@ -97,7 +98,7 @@ inline std::string database_error(std::string_view text) {
 // failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> parse_signed_count(resp::Writer& reply,
                                                                     std::string_view text) {
-  const auto number = integer(reply, text);
+  const auto number = parse_integer_or_reply(reply, text);
   if (!number || *number >= -kMaxInteger) return number;
   reply.error("ERR value is out of range, value must between " + std::to_string(-kMaxInteger) +
               " and " + std::to_string(kMaxInteger));
@@ -106,7 +107,7 @@ inline std::string database_error(std::string_view text) {
 
 // Parses a double as strtod() does, but returns nullopt for leading spaces, NaN, overflow and
 // underflow.
-[[nodiscard]] inline std::optional<double> number(std::string_view text) {
+[[nodiscard]] inline std::optional<double> parse_double(std::string_view text) {
   const bool negative = text.starts_with('-');
   if (negative || text.starts_with('+')) text.remove_prefix(1);
   const bool is_hex = text.starts_with("0x") || text.starts_with("0X");
@@ -119,16 +120,17 @@ inline std::string database_error(std::string_view text) {
   return negative ? -number : number;
 }
 
-// A range of positions in a collection. range_of() computes it from inclusive Redis indexes, where
+// A range of positions in a collection. resolve_index_range() computes it from inclusive Redis indexes, where
 // negative ones count from the end.
-struct Range {
+struct IndexRange {
   std::uint64_t first = 0;
   std::uint64_t count = 0;
 };
 
 // Converts inclusive indexes, as in LRANGE, to a Range within `size` elements. Negative indexes
 // count from the end.
-[[nodiscard]] inline Range range_of(std::int64_t first, std::int64_t last, std::uint64_t size) {
+[[nodiscard]] inline IndexRange resolve_index_range(std::int64_t first, std::int64_t last,
+                                                    std::uint64_t size) {
   const auto count = static_cast<std::int64_t>(size);
   if (first < 0) first = std::max<std::int64_t>(0, first + count);
   if (last < 0) last += count;
@@ -138,7 +140,7 @@ struct Range {
 }
 
 // The cursor and options of HSCAN, SSCAN and ZSCAN.
-struct ElementScan {
+struct ElementScanOptions {
   std::uint64_t cursor = 0;
   std::uint64_t count = 10;
   std::string_view pattern = "*";
@@ -148,8 +150,8 @@ struct ElementScan {
   [[nodiscard]] bool matches(std::string_view element) { return glob.matches(pattern, element); }
 };
 
-[[nodiscard]] inline std::optional<std::uint64_t> cursor(resp::Writer& reply,
-                                                         std::string_view text) {
+[[nodiscard]] inline std::optional<std::uint64_t> parse_scan_cursor(resp::Writer& reply,
+                                                                    std::string_view text) {
   if (text.starts_with('+')) text.remove_prefix(1);
   const auto cursor = parse_number<std::uint64_t>(text);
   if (!cursor) reply.error("ERR invalid cursor");
@@ -162,12 +164,12 @@ struct ElementScan {
                                                   : kSyntaxError;
 }
 
-[[nodiscard]] inline bool parse_scan_options(resp::Writer& reply, Args options, ElementScan& scan,
-                                             bool is_hash) {
+[[nodiscard]] inline bool parse_scan_options(resp::Writer& reply, Args options,
+                                             ElementScanOptions& scan, bool is_hash) {
   for (std::size_t i = 0; i < options.size(); i += 2) {
     const bool has_next = i + 1 < options.size();
     if (has_next && equals_ignoring_case(options[i], "count")) {
-      const auto count = integer(reply, options[i + 1]);
+      const auto count = parse_integer_or_reply(reply, options[i + 1]);
       if (!count) return false;
       if (*count < 1) {
         reply.error(kSyntaxError);
@@ -188,7 +190,7 @@ struct ElementScan {
 }
 
 // Returns the keys without duplicates, in order of first appearance: SUNION k k k reads k once.
-[[nodiscard]] inline std::vector<std::string_view> distinct(Args keys) {
+[[nodiscard]] inline std::vector<std::string_view> distinct_keys(Args keys) {
   std::vector<std::string_view> found;
   HashSet<std::string_view> seen;  // never iterated, so the result is deterministic
   for (const std::string_view key : keys) {
@@ -212,7 +214,7 @@ struct KeysAndOptions {
                                                                            std::size_t at,
                                                                            resp::Writer& reply) {
   const auto count =
-      arguments::parse_at_least(reply, args[at], 1, "ERR numkeys should be greater than 0");
+      arguments::parse_integer_at_least(reply, args[at], 1, "ERR numkeys should be greater than 0");
   if (!count) return std::nullopt;
   const Args rest = args.subspan(at + 1);
   if (static_cast<std::uint64_t>(*count) > rest.size()) {
@@ -226,7 +228,7 @@ struct KeysAndOptions {
 // The arguments of LMPOP and ZMPOP: the keys, the end to pop from, and the COUNT option.
 struct PopArguments {
   Args keys;
-  bool is_first = false;  // true for LEFT or MIN, false for RIGHT or MAX
+  bool pops_from_front = false;  // true for LEFT or MIN, false for RIGHT or MAX
   std::uint64_t count = 1;
 };
 
@@ -237,7 +239,7 @@ struct PopArguments {
                                                                      std::string_view last,
                                                                      resp::Writer& reply) {
   const auto count =
-      arguments::parse_at_least(reply, args[1], 1, "ERR numkeys should be greater than 0");
+      arguments::parse_integer_at_least(reply, args[1], 1, "ERR numkeys should be greater than 0");
   if (!count) return std::nullopt;
   const Args rest = args.subspan(2);
   const auto refuse = [&reply]() -> std::optional<PopArguments> {
@@ -247,12 +249,12 @@ struct PopArguments {
   if (static_cast<std::uint64_t>(*count) >= rest.size()) return refuse();
   const auto keys = static_cast<std::size_t>(*count);
   PopArguments parsed{rest.first(keys), equals_ignoring_case(rest[keys], first)};
-  if (!parsed.is_first && !equals_ignoring_case(rest[keys], last)) return refuse();
+  if (!parsed.pops_from_front && !equals_ignoring_case(rest[keys], last)) return refuse();
   const Args options = rest.subspan(keys + 1);
   if (options.empty()) return parsed;
   if (options.size() < 2 || !equals_ignoring_case(options[0], "count")) return refuse();
   const auto max_count =
-      arguments::parse_at_least(reply, options[1], 1, "ERR count should be greater than 0");
+      arguments::parse_integer_at_least(reply, options[1], 1, "ERR count should be greater than 0");
   if (!max_count) return std::nullopt;
   if (options.size() > 2) return refuse();
   parsed.count = static_cast<std::uint64_t>(*max_count);
@@ -270,7 +272,7 @@ struct PopArguments {
       return std::nullopt;
     }
     const auto given =
-        arguments::parse_at_least(reply, options[i + 1], 0, "ERR LIMIT can't be negative");
+        arguments::parse_integer_at_least(reply, options[i + 1], 0, "ERR LIMIT can't be negative");
     if (!given) return std::nullopt;
     limit = *given;
   }

@@ -29,33 +29,34 @@
 namespace seshat {
 
 // Records the Redis commands that a script has called, for MONITOR and INFO commandstats.
-class CalledCommands {
+class ScriptCallRecorder {
  public:
   // How often scripts called one command, and how many of those calls failed.
-  struct Count {
+  struct CallCount {
     std::string_view command;
     std::uint64_t calls = 0;
     std::uint64_t failed = 0;
   };
 
-  explicit CalledCommands(bool is_monitored, bool tracks_keys = false)
+  explicit ScriptCallRecorder(bool is_monitored, bool tracks_keys = false)
       : is_monitored_(is_monitored), tracks_keys_(tracks_keys) {}
 
   // Records that a script has called `command`. The name is not copied, so it must point into the
   // command table.
-  void add(std::string_view command, std::uint32_t database, std::span<const std::string_view> args,
-           bool has_failed) {
-    auto count = std::ranges::find(counts_, command, &Count::command);
-    if (count == counts_.end()) count = counts_.insert(count, {command});
+  void record_call(std::string_view command, std::uint32_t database,
+                   std::span<const std::string_view> args, bool has_failed) {
+    auto count = std::ranges::find(call_counts_, command, &CallCount::command);
+    if (count == call_counts_.end()) count = call_counts_.insert(count, {command});
     ++count->calls;
     count->failed += has_failed ? 1 : 0;
     if (!is_monitored_ || monitor_lines_.size() >= kMaxMonitorOutputBytes) return;
     monitor_lines_ += std::to_string(database);
-    for (const std::string_view word : args.first(std::min(args.size(), kMaxArguments))) {
-      append_c_string(monitor_lines_ += ' ', word.substr(0, kMaxArgumentBytes));
-      if (word.size() > kMaxArgumentBytes) monitor_lines_.insert(monitor_lines_.size() - 1, "...");
+    for (const std::string_view word : args.first(std::min(args.size(), kMaxMonitorArguments))) {
+      append_quoted_string(monitor_lines_ += ' ', word.substr(0, kMaxMonitorArgumentBytes));
+      if (word.size() > kMaxMonitorArgumentBytes)
+        monitor_lines_.insert(monitor_lines_.size() - 1, "...");
     }
-    monitor_lines_ += args.size() > kMaxArguments ? " \"...\"\n" : "\n";
+    monitor_lines_ += args.size() > kMaxMonitorArguments ? " \"...\"\n" : "\n";
     if (monitor_lines_.size() >= kMaxMonitorOutputBytes)
       monitor_lines_ += "0 \"... (further calls are not shown)\"\n";
   }
@@ -64,12 +65,12 @@ class CalledCommands {
   [[nodiscard]] bool tracks_keys() const { return tracks_keys_; }
   // Records that the script has read `key`, for CLIENT TRACKING. Stops tracking if there are too
   // many keys.
-  void add_read(std::string_view key) {
-    tracks_keys_ = tracks_keys_ && key_lines_.size() < kMaxTrackedKeysBytes;
+  void record_key_read(std::string_view key) {
+    tracks_keys_ = tracks_keys_ && read_key_lines_.size() < kMaxTrackedKeysBytes;
     if (!tracks_keys_ || !read_keys_.emplace(key).second) return;
-    key_lines_ += '@';
-    for (const char byte : key) append_hex(key_lines_, static_cast<unsigned char>(byte), 2);
-    key_lines_ += '\n';
+    read_key_lines_ += '@';
+    for (const char byte : key) append_hex(read_key_lines_, static_cast<unsigned char>(byte), 2);
+    read_key_lines_ += '\n';
   }
   // Returns the keys that a script has read, according to its `report`. Returns nullopt if keys
   // were not tracked, or if there were too many.
@@ -89,21 +90,22 @@ class CalledCommands {
     return keys;
   }
 
-  // Pseudo-command names that flag a script as unsafe for sharding. kCrossesSlots means that the
-  // script would fail if database 0 were sharded. kCrossesDatabases means that it would fail in any
+  // Pseudo-command names that flag a script as unsafe for sharding. kCrossSlotMarker means that the
+  // script would fail if database 0 were sharded. kCrossDatabaseMarker means that it would fail in any
   // cluster with several shards.
-  static constexpr std::string_view kCrossesSlots = "!slots";
-  static constexpr std::string_view kCrossesDatabases = "!databases";
+  static constexpr std::string_view kCrossSlotMarker = "!slots";
+  static constexpr std::string_view kCrossDatabaseMarker = "!databases";
   // Records the pseudo-command `name`, unless it is already recorded.
-  void note(std::string_view name) {
-    if (std::ranges::count(counts_, name, &Count::command) == 0) counts_.push_back({name, 1});
+  void record_marker(std::string_view name) {
+    if (std::ranges::count(call_counts_, name, &CallCount::command) == 0)
+      call_counts_.push_back({name, 1});
   }
 
   // Serializes the script's activity as text: the tracked keys, the call counts of each command,
   // and the lines for MONITOR.
-  [[nodiscard]] std::string report() const {
-    std::string text = tracks_keys_ ? std::string(kTrackedKeysMarker) + key_lines_ : "";
-    for (const auto& [command, calls, failed] : counts_) {
+  [[nodiscard]] std::string encode_report() const {
+    std::string text = tracks_keys_ ? std::string(kTrackedKeysMarker) + read_key_lines_ : "";
+    for (const auto& [command, calls, failed] : call_counts_) {
       text.append(command)
           .append(" ")
           .append(std::to_string(calls))
@@ -113,10 +115,10 @@ class CalledCommands {
     return text + monitor_lines_;
   }
 
-  // Parses a result of report(). Calls on_count(Count) for each command's call counts, and
+  // Parses a result of encode_report(). Calls on_count(Count) for each command's call counts, and
   // on_call(database, quoted arguments) for each call recorded for MONITOR.
   template <class OnCount, class OnCall>
-  static void read(std::string_view report, OnCount on_count, OnCall on_call) {
+  static void parse_report(std::string_view report, OnCount on_count, OnCall on_call) {
     for (const std::string_view line : split(report, "\n")) {
       const std::string_view first = line.substr(0, line.find(' '));
       if (const auto database = parse_number<std::uint32_t>(first)) {
@@ -124,26 +126,26 @@ class CalledCommands {
       } else if (const std::size_t last = line.rfind(' ');
                  last != line.npos && last > first.size()) {
         const std::string_view calls = line.substr(0, last).substr(first.size() + 1);
-        on_count(Count{first, parse_number<std::uint64_t>(calls).value_or(0),
-                       parse_number<std::uint64_t>(line.substr(last + 1)).value_or(0)});
+        on_count(CallCount{first, parse_number<std::uint64_t>(calls).value_or(0),
+                           parse_number<std::uint64_t>(line.substr(last + 1)).value_or(0)});
       }
     }
   }
 
  private:
-  // The first line of report() if the report lists the keys that were read.
+  // The first line of encode_report() if the report lists the keys that were read.
   static constexpr std::string_view kTrackedKeysMarker = "!keys\n";
   static constexpr std::size_t kMaxTrackedKeysBytes = 256 << 10;
   static constexpr std::size_t kMaxMonitorOutputBytes = 64 << 10;
-  static constexpr std::size_t kMaxArguments = 32;
-  static constexpr std::size_t kMaxArgumentBytes = 128;
+  static constexpr std::size_t kMaxMonitorArguments = 32;
+  static constexpr std::size_t kMaxMonitorArgumentBytes = 128;
 
   // Whether the called commands are reported for MONITOR.
   bool is_monitored_;
   bool tracks_keys_;
   std::set<std::string> read_keys_;
-  std::string key_lines_;  // the report's lines for the keys in `read_keys_`
-  std::vector<Count> counts_;
+  std::string read_key_lines_;  // the report's lines for the keys in `read_keys_`
+  std::vector<CallCount> call_counts_;
   std::string monitor_lines_;
 };
 

@@ -44,7 +44,7 @@ using Args = std::span<const std::string_view>;  // a command's name, followed b
 
 // The value of ReadCall::first_key that matches no argument, for a read without a precomputed hash
 // slot.
-inline constexpr int kNoKey = 1 << 30;
+inline constexpr int kNoKeyPosition = 1 << 30;
 // The minimum work limit, in Lua instructions, for a script that runs as a read. The limit can be
 // high, because reads do not delay writes.
 inline constexpr std::uint64_t kMinReadStepLimit = 250'000'000;
@@ -70,9 +70,9 @@ struct ReadCall {
   // The limits on reply size and work. Only commands with many keys or values come near them.
   Budget budget = {};
   std::uint32_t database = 0;  // the database that the client has selected
-  // The id that represents `database` in row keys (DatabaseState::number). Scans outside
+  // The id that represents `database` in row keys (DatabaseState::database_number). Scans outside
   // transactions and scripts look up the id on their own.
-  std::uint32_t number = 0;
+  std::uint32_t database_number = 0;
   // The seed for commands that choose elements at random. In a log entry, it is the same on every
   // replica. If it is 0, the command picks its own seed.
   std::uint64_t random_seed = 0;
@@ -82,17 +82,18 @@ struct ReadCall {
   bool has_waited = false;  // whether this is a retry of a blocking command that found nothing
   // This node's last access times of keys, for OBJECT IDLETIME. Null when the read runs in a log
   // entry, because all replicas must then give the same reply.
-  KeyUses* uses = nullptr;
+  KeyAccessTimes* key_access_times = nullptr;
   // Each database's id in row keys, for scripts that call SELECT. Null when the read runs in a log
   // entry.
-  const DatabaseNumbers* numbers = nullptr;
+  const DatabaseStorageNumbers* database_numbers = nullptr;
   std::string_view permissions = {};   // a script's ACL rules; empty: no restrictions
   std::uint64_t max_memory_bytes = 0;  // a script's memory limit, as in Operation
   bool reads_snapshot = false;         // `map` is a snapshot that does not change
   KeyScope scope = {};                 // the keys that a script may use
-  CalledCommands* called = nullptr;    // records the commands that a script calls; may be null
+  ScriptCallRecorder* call_recorder =
+      nullptr;  // records the commands that a script calls; may be null
   // Keys that the shard does not own, which scans skip; may be null.
-  const KeySet* absent = nullptr;
+  const KeySet* unowned_keys = nullptr;
   // The Seshat release whose behavior the command must follow. It is the newest release, except
   // that a read inside a log entry may follow an older one.
   ClusterVersion cluster_version = ClusterVersion::kNewest;
@@ -113,7 +114,7 @@ struct ReadCall {
   [[nodiscard]] Lookup get_all(Args keys, Visit visit) const;
   // Converts the result of a lookup to the result of a ReadFunction. kAbsent becomes kFound,
   // because an absent key also gets a reply.
-  [[nodiscard]] static Lookup answered(Lookup lookup) {
+  [[nodiscard]] static Lookup to_read_result(Lookup lookup) {
     return lookup == Lookup::kAbsent ? Lookup::kFound : lookup;
   }
 };
@@ -126,8 +127,8 @@ struct WriteCall {
   Args args;
   std::uint64_t max_value_size_bytes;
   resp::Writer& reply;
-  std::uint32_t database = 0;             // the database that the client has selected
-  std::uint32_t databases = kDatabases;   // the number of databases in the cluster
+  std::uint32_t database = 0;  // the database that the client has selected
+  std::uint32_t database_count = kStandardDatabaseCount;  // the number of databases in the cluster
   const CommandToApply* entry = nullptr;  // the log entry's context; null before it is proposed
   bool has_waited = false;                // this is a retry of a blocking command
   // Whether the calling thread has little time. If so, the command may postpone slow argument
@@ -135,59 +136,60 @@ struct WriteCall {
   bool is_urgent = false;
 
   // Returns whether this call only validates the arguments, instead of executing the command.
-  [[nodiscard]] bool checking() const { return keys == nullptr; }
+  [[nodiscard]] bool is_validating() const { return keys == nullptr; }
   // Charges `bytes` of work to the log entry if the cluster version is at least `version`. Returns
   // false if the entry's work limit is exceeded. If a script calls the command, the work is charged
   // even while the arguments are only being validated.
-  [[nodiscard]] bool count_work_since(ClusterVersion version, std::uint64_t bytes) const {
-    return entry == nullptr || entry->keys.count_work_since(version, bytes);
+  [[nodiscard]] bool count_work_from_version(ClusterVersion version, std::uint64_t bytes) const {
+    return entry == nullptr || entry->keys.count_work_from_version(version, bytes);
   }
   // Returns whether a blocked client must skip `key`, because it now holds another type than
   // `type`. As in Redis, the client keeps waiting instead of getting WRONGTYPE.
-  [[nodiscard]] bool skips_wrong_type(std::string_view key, ValueType type) const {
+  [[nodiscard]] bool should_skip_wrong_type(std::string_view key, ValueType type) const {
     const StoredValue* const value = has_waited ? keys->get(key) : nullptr;
     return value != nullptr && value->type != type;
   }
 };
 
 // When a key expires, as the client wrote it: EX 10, PXAT 1700000000000.
-struct ExpireTime {
+struct ExpireTimeArgument {
   enum class Kind : std::uint8_t { kSeconds, kMilliseconds, kAtSeconds, kAtMilliseconds };
   Kind kind;
   // The time argument as the client sent it, not parsed yet.
   std::string_view text;
 };
 
-[[nodiscard]] inline std::optional<ExpireTime::Kind> expire_kind_of(std::string_view option) {
-  if (equals_ignoring_case(option, "ex")) return ExpireTime::Kind::kSeconds;
-  if (equals_ignoring_case(option, "px")) return ExpireTime::Kind::kMilliseconds;
-  if (equals_ignoring_case(option, "exat")) return ExpireTime::Kind::kAtSeconds;
-  if (equals_ignoring_case(option, "pxat")) return ExpireTime::Kind::kAtMilliseconds;
+[[nodiscard]] inline std::optional<ExpireTimeArgument::Kind> parse_expire_option(
+    std::string_view option) {
+  if (equals_ignoring_case(option, "ex")) return ExpireTimeArgument::Kind::kSeconds;
+  if (equals_ignoring_case(option, "px")) return ExpireTimeArgument::Kind::kMilliseconds;
+  if (equals_ignoring_case(option, "exat")) return ExpireTimeArgument::Kind::kAtSeconds;
+  if (equals_ignoring_case(option, "pxat")) return ExpireTimeArgument::Kind::kAtMilliseconds;
   return std::nullopt;
 }
 
-inline void refuse_expire_time(const WriteCall& call) {
+inline void reply_invalid_expire_time(const WriteCall& call) {
   call.reply.error("ERR invalid expire time in '" + std::string(call.name) + "' command");
 }
 
 // Converts `time` to milliseconds since 1970, which may be in the past or negative. On failure,
 // writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<std::int64_t> signed_expire_time(const WriteCall& call,
-                                                                    const ExpireTime& time) {
+[[nodiscard]] inline std::optional<std::int64_t> parse_signed_expiry_ms(
+    const WriteCall& call, const ExpireTimeArgument& time) {
   const auto given = resp::parse_integer(time.text);
   if (!given) {
     call.reply.error("ERR value is not an integer or out of range");
     return std::nullopt;
   }
-  using Kind = ExpireTime::Kind;
+  using Kind = ExpireTimeArgument::Kind;
   const bool in_seconds = time.kind == Kind::kSeconds || time.kind == Kind::kAtSeconds;
   const bool from_now = time.kind == Kind::kSeconds || time.kind == Kind::kMilliseconds;
   const std::int64_t base_ms =
-      from_now && !call.checking() ? static_cast<std::int64_t>(call.keys->now_ms()) : 0;
+      from_now && !call.is_validating() ? static_cast<std::int64_t>(call.keys->now_ms()) : 0;
   std::int64_t at_ms = 0;
   if (__builtin_mul_overflow(*given, in_seconds ? 1000 : 1, &at_ms) ||
       __builtin_add_overflow(at_ms, base_ms, &at_ms)) {
-    refuse_expire_time(call);
+    reply_invalid_expire_time(call);
     return std::nullopt;
   }
   return at_ms;
@@ -195,14 +197,14 @@ inline void refuse_expire_time(const WriteCall& call) {
 
 // Converts `time` to milliseconds since 1970. An argument of 0 or less is invalid, as in most Redis
 // commands. On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<std::uint64_t> expire_time(const WriteCall& call,
-                                                              const ExpireTime& time) {
+[[nodiscard]] inline std::optional<std::uint64_t> parse_expiry_ms(const WriteCall& call,
+                                                                  const ExpireTimeArgument& time) {
   const auto given = resp::parse_integer(time.text);
   if (given && *given <= 0) {
-    refuse_expire_time(call);
+    reply_invalid_expire_time(call);
     return std::nullopt;
   }
-  const auto at_ms = signed_expire_time(call, time);
+  const auto at_ms = parse_signed_expiry_ms(call, time);
   if (!at_ms) return std::nullopt;
   return static_cast<std::uint64_t>(*at_ms);
 }
@@ -216,22 +218,22 @@ inline constexpr std::string_view kNullArrayReply = "*-1\r\n";
 
 // The size limit for channel names and subscription patterns.
 inline constexpr std::size_t kMaxChannelBytes = 16'384;
-inline constexpr std::string_view kChannelTooLarge =
+inline constexpr std::string_view kChannelTooLargeError =
     "ERR channel too large: a name or pattern may have at most 16384 bytes";
 
-inline constexpr std::string_view kDiskFull =
+inline constexpr std::string_view kDiskFullError =
     "ERR disk full: less than limits.min_free_disk_mb is left on a majority of the nodes; "
     "delete keys, or free some space there";
 // The prefix of the error for a stopped script. One of the next three constants follows it as the
 // reason.
-inline constexpr std::string_view kScriptStopped =
+inline constexpr std::string_view kScriptStoppedPrefix =
     "ERR the script was stopped, and nothing was changed: ";
-inline constexpr std::string_view kNeedsMoreSteps =
+inline constexpr std::string_view kStepLimitReason =
     "it needs more steps than limits.max_steps_per_write allows";
-inline constexpr std::string_view kNeedsMoreMemory =
+inline constexpr std::string_view kMemoryLimitReason =
     "it needs more memory than limits.max_memory_per_write_mb allows; Lua gets at most 256 MB of "
     "it";
-inline constexpr std::string_view kScriptRepliesTooLarge =
+inline constexpr std::string_view kReplySizeLimitReason =
     "its replies need a higher limits.max_request_size_bytes and limits.max_memory_per_write_mb, "
     "or are above 256 MB";
 
@@ -239,19 +241,19 @@ using LocalFunction = void (*)(const LocalCall& call);
 // Executes a read command: appends the reply and returns kFound. If it returns anything else, it
 // has appended nothing.
 using ReadFunction = Lookup (*)(const ReadCall& call, resp::Writer& reply);
-// Executes a write command, and appends the reply. If `call.checking()`, it appends only errors.
+// Executes a write command, and appends the reply. If `call.is_validating()`, it appends only errors.
 using WriteFunction = void (*)(WriteCall& call);
 // Calls the read function `kFunction` with extra constant arguments, so that several commands can
 // share one function.
 template <auto kFunction, auto... kConstants>
-Lookup read_with(const ReadCall& call, resp::Writer& reply) {
+Lookup read_with_constants(const ReadCall& call, resp::Writer& reply) {
   return kFunction(call, reply, kConstants...);
 }
 
 // Calls the write function `kFunction` with extra constant arguments. For example, LPUSH is
-// &write_with<push, ListEnd::kLeft, IfKeyMissing::kCreate>.
+// &write_with_constants<push, ListEnd::kLeft, IfKeyMissing::kCreate>.
 template <auto kFunction, auto... kConstants>
-void write_with(WriteCall& call) {
+void write_with_constants(WriteCall& call) {
   kFunction(call, kConstants...);
 }
 
@@ -325,7 +327,7 @@ enum CommandFlag : std::uint32_t {
 
 // Which data a command accesses. This decides how the command is split over shards, like Redis'
 // request_policy.
-enum class Reach : std::uint8_t {
+enum class AccessScope : std::uint8_t {
   kKeys,            // the keys in the arguments
   kEachKey,         // each key in the arguments independently, so the command can be split by shard
   kPatterns,        // the keys in the arguments, and the keys that SORT's patterns refer to
@@ -333,12 +335,12 @@ enum class Reach : std::uint8_t {
   kDatabase,        // all keys of the selected database
   kTwoDatabases,    // keys of two databases
   kDatabaseOption,  // keys of two databases if the option DB is given (COPY)
-  kCode,            // stored scripts, of which each shard has a copy
+  kStoredScripts,   // stored scripts, of which each shard has a copy
   kEverything,      // all keys, scripts or functions of the cluster
 };
 
 // How the replies of several shards become one, like Redis' response_policy.
-enum class ReplyMerge : std::uint8_t {
+enum class ReplyMergePolicy : std::uint8_t {
   kAllSucceeded,  // return the first error, or any shard's reply if none failed
   kOneSucceeded,  // like kAllSucceeded, but ignores "not found" if any shard succeeds
   kSum,
@@ -350,7 +352,7 @@ enum class ReplyMerge : std::uint8_t {
 };
 
 // How a command's RESP2 reply differs from its RESP3 reply, beyond the standard type conversions.
-enum class Resp2Form : std::uint8_t {
+enum class Resp2Conversion : std::uint8_t {
   kUsual,
   kFlatPairs,         // an array of pairs becomes a flat array
   kPairsByKey,        // a map becomes an array of pairs; each null becomes a null array
@@ -383,13 +385,13 @@ struct KeyPositions {
 };
 
 // Returns a command's name without its parent command: "get" for "config|get".
-constexpr std::string_view name_after_bar(std::string_view name) {
+constexpr std::string_view strip_parent_command(std::string_view name) {
   return name.substr(name.find('|') + 1);  // without '|', npos + 1 is 0: the whole name
 }
 
 // Derives a command's kind from its flags and from which of its handler functions are set.
-constexpr CommandKind default_kind(std::uint32_t flags, bool reads, bool writes, bool is_local,
-                                   bool is_admin) {
+constexpr CommandKind derive_command_kind(std::uint32_t flags, bool reads, bool writes,
+                                          bool is_local, bool is_admin) {
   if (writes && (flags & kReadOnly) == 0) return CommandKind::kWrite;
   if (reads || writes) return CommandKind::kRead;
   if (is_local) return CommandKind::kLocal;
@@ -431,34 +433,34 @@ struct Command {
   // The syntax of the arguments, such as "key value [NX | XX]"; see server/commands/syntax.hpp.
   std::string_view arguments = {};
   CommandKind kind =
-      default_kind(flags, read.is_set(), write.is_set(), local.is_set(), admin.is_set());
+      derive_command_kind(flags, read.is_set(), write.is_set(), local.is_set(), admin.is_set());
   // The type of log entry that the command uses when it is called without options in database 0.
   OperationType plain_operation = OperationType::kCommand;
   std::span<const Command> subcommands = {};
   WaitFunction block_timeout =
       nullptr;  // returns a request's timeout; null if the command never blocks
-  ConsumerGroupFunction shares_with = nullptr;  // returns the consumer group of an XREADGROUP
+  ConsumerGroupFunction consumer_group_of = nullptr;  // returns the consumer group of an XREADGROUP
   // Detects BITFIELD requests that only read. They run as the command's "_ro" variant.
-  OnlyReadsFunction only_reads = nullptr;
+  OnlyReadsFunction is_read_only_request = nullptr;
   // How the command's RESP3 reply is converted for RESP2 clients.
-  Resp2Form resp2 = Resp2Form::kUsual;
+  Resp2Conversion resp2 = Resp2Conversion::kUsual;
   // Which keys or other data the command may access.
-  Reach reach = Reach::kKeys;
+  AccessScope access_scope = AccessScope::kKeys;
   // How the replies are combined if several shards execute the command.
-  ReplyMerge merge = ReplyMerge::kAllSucceeded;
+  ReplyMergePolicy merge = ReplyMergePolicy::kAllSucceeded;
   // The cluster version that introduced the command. In an older cluster, clients get an error, and
   // scripts in log entries do not see the command.
   ClusterVersion first_version = ClusterVersion::k1_0;
-  std::string_view short_name = name_after_bar(name);  // "get" for "config|get"
+  std::string_view short_name = strip_parent_command(name);  // "get" for "config|get"
 
-  [[nodiscard]] constexpr bool has(CommandFlag flag) const { return (flags & flag) != 0; }
+  [[nodiscard]] constexpr bool has_flag(CommandFlag flag) const { return (flags & flag) != 0; }
   [[nodiscard]] constexpr bool is_write() const { return kind == CommandKind::kWrite; }
   [[nodiscard]] constexpr bool is_read() const {
     return kind == CommandKind::kRead || kind == CommandKind::kScan || kind == CommandKind::kWatch;
   }
   // Returns whether transactions may contain the command in a cluster of this version.
-  [[nodiscard]] constexpr bool may_be_nested(ClusterVersion version) const {
-    return !has(kNoMulti) && (kind != CommandKind::kScan || version >= ClusterVersion::k1_1);
+  [[nodiscard]] constexpr bool is_allowed_in_transaction(ClusterVersion version) const {
+    return !has_flag(kNoMulti) && (kind != CommandKind::kScan || version >= ClusterVersion::k1_1);
   }
   // Returns whether the command reads or writes keys, and so can run in a log entry. A read runs in
   // a log entry when it is part of a transaction or script.
@@ -474,8 +476,8 @@ struct Command {
 
 // Returns `commands` with `group` filled in for each command that has no group yet.
 template <std::size_t kCount>
-consteval std::array<Command, kCount> in_group(std::string_view group,
-                                               std::array<Command, kCount> commands) {
+consteval std::array<Command, kCount> with_default_group(std::string_view group,
+                                                         std::array<Command, kCount> commands) {
   for (Command& command : commands) {
     if (command.group.empty()) command.group = group;
   }
@@ -494,7 +496,7 @@ using CommandTable = std::span<const Command>;
 
 // Finds a command or subcommand by its full name, such as "get" or "client|list". Returns nullptr
 // if the name is unknown.
-[[nodiscard]] inline const Command* find_full_name(CommandTable table, std::string_view name) {
+[[nodiscard]] inline const Command* find_by_full_name(CommandTable table, std::string_view name) {
   const std::size_t bar = name.find('|');
   const Command* command = find_command(table, name.substr(0, bar));
   if (command == nullptr || bar == std::string_view::npos) return command;
@@ -525,7 +527,7 @@ class CommandIndex {
   [[nodiscard]] const Command* find(std::string_view name) const {
     if (name.empty()) return nullptr;
     std::size_t bucket = bucket_of(name);
-    for (; buckets_[bucket] != 0; bucket = (bucket + 1) % kBuckets) {
+    for (; buckets_[bucket] != 0; bucket = (bucket + 1) % kBucketCount) {
       const Command& command = commands_[buckets_[bucket] - 1U];
       if (equals_ignoring_case(command.name, name)) return &command;
     }
@@ -533,22 +535,22 @@ class CommandIndex {
   }
 
  private:
-  static constexpr std::size_t kBuckets = 1024;  // more than twice the number of commands
+  static constexpr std::size_t kBucketCount = 1024;  // more than twice the number of commands
 
   // Returns the hash bucket of `name`, ignoring case. `name` must not be empty.
   [[nodiscard]] static std::size_t bucket_of(std::string_view name) {
     const auto folded = [](char c) -> std::size_t {
       return static_cast<unsigned char>(to_lower(c));
     };
-    return (name.size() + 5 * folded(name.front()) + 11 * folded(name.back())) % kBuckets;
+    return (name.size() + 5 * folded(name.front()) + 11 * folded(name.back())) % kBucketCount;
   }
 
   std::vector<Command> commands_;
   // Storage for filtered subcommand lists, which omit the subcommands of newer cluster versions.
-  std::vector<std::vector<Command>> subcommands_;
+  std::vector<std::vector<Command>> filtered_subcommands_;
   // A hash table with linear probing. Each bucket holds 1 + an index into `commands_`, or 0 if
   // empty.
-  std::array<std::uint16_t, kBuckets> buckets_{};
+  std::array<std::uint16_t, kBucketCount> buckets_{};
 };
 
 namespace kv {
@@ -560,13 +562,13 @@ namespace kv {
 
 }  // namespace kv
 
-[[nodiscard]] inline bool arity_fits(const Command& command, std::size_t arguments) {
+[[nodiscard]] inline bool has_valid_arity(const Command& command, std::size_t arguments) {
   const auto count = static_cast<std::int64_t>(arguments);
   return command.arity >= 0 ? count == command.arity : count >= -command.arity;
 }
 
 // Returns whether the argument at `index` is a key. The command's name is argument 0.
-[[nodiscard]] bool is_key(const Command& command, std::size_t index, Args args);
+[[nodiscard]] bool is_key_argument(const Command& command, std::size_t index, Args args);
 // Calls visit(position) for each argument that is a key. `args` must match the command's arity.
 template <class Visit>
 void for_each_key_position(const Command& command, Args args, Visit visit);
@@ -577,22 +579,24 @@ void for_each_key(const Command& command, Args args, Visit visit) {
 }
 
 // Updates the last access times of the command's keys in `uses`, which may be null. `number` is the
-// database's internal id (DatabaseState::number).
-inline void record_key_uses(KeyUses* uses, const Command& command, Args args,
-                            std::uint32_t number) {
-  if (uses == nullptr || !uses->is_recording() || command.has(kNoTouch)) return;
+// database's internal id (DatabaseState::database_number).
+inline void record_key_accesses(KeyAccessTimes* uses, const Command& command, Args args,
+                                std::uint32_t number) {
+  if (uses == nullptr || !uses->is_recording() || command.has_flag(kNoTouch)) return;
   for_each_key(command, args, [&](std::string_view key) { uses->record_access(number, key); });
 }
 
 // Returns whether a blocking command pushes the popped element to its second key, as BLMOVE and
 // BRPOPLPUSH do.
-[[nodiscard]] inline bool moves_element(const Command& command) { return command.has(kDenyOom); }
+[[nodiscard]] inline bool pushes_to_destination(const Command& command) {
+  return command.has_flag(kDenyOom);
+}
 
 // Returns the keys that a blocking command waits for: all except the destination of BLMOVE.
-[[nodiscard]] inline std::vector<std::string> awaited_keys(const Command& command, Args args) {
+[[nodiscard]] inline std::vector<std::string> keys_to_block_on(const Command& command, Args args) {
   std::vector<std::string> keys;
   for_each_key(command, args, [&](std::string_view key) {
-    const bool has_source = moves_element(command) && !keys.empty();
+    const bool has_source = pushes_to_destination(command) && !keys.empty();
     if (!has_source) keys.emplace_back(key);
   });
   return keys;
@@ -600,11 +604,11 @@ inline void record_key_uses(KeyUses* uses, const Command& command, Args args,
 
 // Returns whether `reply` is a RESP2 or RESP3 null. A blocking command replies with null if it
 // finds nothing.
-[[nodiscard]] inline bool is_null(std::string_view reply) {
+[[nodiscard]] inline bool is_null_reply(std::string_view reply) {
   return reply == "_\r\n" || reply == "$-1\r\n" || reply == kNullArrayReply;
 }
 
-[[nodiscard]] inline std::string wrong_arity_text(std::string_view command_name) {
+[[nodiscard]] inline std::string wrong_arity_error(std::string_view command_name) {
   return "ERR wrong number of arguments for '" + std::string(command_name) + "' command";
 }
 
@@ -620,24 +624,26 @@ inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables,
   const auto is_newer = [&](const Command& command) { return command.first_version > version; };
   std::erase_if(commands_, is_newer);
   for (Command& command : commands_) {
-    if (!command.may_be_nested(version)) command.flags |= kNoMulti;
+    if (!command.is_allowed_in_transaction(version)) command.flags |= kNoMulti;
     if (std::ranges::none_of(command.subcommands, is_newer)) continue;
-    std::erase_if(subcommands_.emplace_back(command.subcommands.begin(), command.subcommands.end()),
-                  is_newer);
-    command.subcommands = subcommands_.back();
+    std::erase_if(
+        filtered_subcommands_.emplace_back(command.subcommands.begin(), command.subcommands.end()),
+        is_newer);
+    command.subcommands = filtered_subcommands_.back();
   }
   std::ranges::sort(commands_, {}, &Command::name);
-  raft::require(commands_.size() * 2 < kBuckets, "there are too many commands for CommandIndex");
+  raft::require(commands_.size() * 2 < kBucketCount,
+                "there are too many commands for CommandIndex");
   for (std::size_t i = 0; i < commands_.size(); ++i) {
     std::size_t bucket = bucket_of(commands_[i].name);
-    while (buckets_[bucket] != 0) bucket = (bucket + 1) % kBuckets;
+    while (buckets_[bucket] != 0) bucket = (bucket + 1) % kBucketCount;
     buckets_[bucket] = static_cast<std::uint16_t>(i + 1);
   }
 }
 
 // Returns the positions [first, end) of the keys of XREAD or XREADGROUP. The range is empty if an
 // odd number of arguments follows STREAMS.
-inline std::pair<std::size_t, std::size_t> keys_of_streams(Args args) {
+inline std::pair<std::size_t, std::size_t> stream_key_range(Args args) {
   for (std::size_t at = 1; at < args.size(); ++at) {
     if (equals_ignoring_case(args[at], "streams")) {
       const std::size_t left = args.size() - at - 1;
@@ -653,7 +659,7 @@ inline std::pair<std::size_t, std::size_t> keys_of_streams(Args args) {
 // Returns the positions [first, end) of the keys that follow numkeys or STREAMS. The range is empty
 // if numkeys is invalid; the command will then reply with an error.
 inline std::pair<std::size_t, std::size_t> movable_key_range(const KeyPositions& keys, Args args) {
-  if (keys.streams_at != 0) return keys_of_streams(args);
+  if (keys.streams_at != 0) return stream_key_range(args);
   const auto at = static_cast<std::size_t>(keys.numkeys_at);
   if (at == 0 || at >= args.size()) return {0, 0};
   const auto count = resp::parse_integer(args[at]);
@@ -683,7 +689,7 @@ inline std::size_t store_key_position(const KeyPositions& keys, Args args) {
   return found;
 }
 
-inline bool is_key(const Command& command, std::size_t index, Args args) {
+inline bool is_key_argument(const Command& command, std::size_t index, Args args) {
   const KeyPositions& keys = command.keys;
   if (keys.store_at != 0 && index != 0 && index == store_key_position(keys, args)) return true;
   const auto [first, end] = movable_key_range(keys, args);
@@ -717,8 +723,8 @@ inline Lookup ReadCall::get(std::string_view key, StoredValue& value) const {
   const bool knows_slot =
       first < args.size() && key.data() == args[first].data() && key.size() == args[first].size();
   const Lookup lookup =
-      read_value(map, number, knows_slot ? slot : slot_of(key), key, scratch, value);
-  const bool may_be_expired = lookup == Lookup::kFound && may_expire(value);
+      read_value(map, database_number, knows_slot ? slot : slot_of(key), key, scratch, value);
+  const bool may_be_expired = lookup == Lookup::kFound && has_expiry(value);
   const Lookup found = may_be_expired ? check_expiry(value, times()) : lookup;
   scratch.hits += found == Lookup::kFound ? 1 : 0;
   scratch.misses += found == Lookup::kAbsent ? 1 : 0;
@@ -734,18 +740,18 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
     if (lookup == Lookup::kFound || lookup == Lookup::kAbsent) {
       (void)visit(lookup == Lookup::kFound ? &value : nullptr);
     }
-    return answered(lookup);
+    return to_read_result(lookup);
   }
   std::vector<std::string> rows(keys.size());
   for (std::size_t i = 0; i < keys.size(); ++i) {
-    value_key(number, slot_of(keys[i]), keys[i], rows[i]);
+    build_value_row_key(database_number, slot_of(keys[i]), keys[i], rows[i]);
   }
   std::optional<ReadTimes> now;
   Lookup problem = Lookup::kFound;
-  const Lookup lookup = map.get_all(rows, [&](Lookup found, std::string_view record) {
+  const Lookup lookup = map.get_many(rows, [&](Lookup found, std::string_view record) {
     if (found == Lookup::kFound) {
       found = decode_value_row(record, value);
-      if (found == Lookup::kFound && may_expire(value)) {
+      if (found == Lookup::kFound && has_expiry(value)) {
         if (!now) now = times();
         found = check_expiry(value, *now);
       }
@@ -753,8 +759,8 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
     scratch.hits += found == Lookup::kFound ? 1 : 0;
     scratch.misses += found == Lookup::kAbsent ? 1 : 0;
     if (found == Lookup::kFound) scratch.read_bytes += value.data.size();
-    if (scratch.read_bytes > budget.work_bytes) {
-      scratch.is_exceeded = true;
+    if (scratch.read_bytes > budget.work_units) {
+      scratch.is_budget_exceeded = true;
       return false;
     }
     if (found == Lookup::kFound || found == Lookup::kAbsent) {
@@ -769,8 +775,8 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
 inline ReadTimes ReadCall::times() const {
   const auto* of = std::get_if<LazyReadTimes>(&clock);
   if (of == nullptr) return std::get<ReadTimes>(clock);
-  ReadTimes times = of->store.times(of->group, of->read_only);
-  times.is_fresh = of->is_fresh;
+  ReadTimes times = of->store.read_times(of->group, of->read_only);
+  times.is_applied_time_fresh = of->is_fresh;
   return times;
 }
 

@@ -56,16 +56,16 @@ inline std::vector<std::string_view> flag_names(const Command& command) {
 // Returns the command's request_policy and response_policy tips. Concatenating the replies needs no
 // tip, because clients do that by default.
 // See https://redis.io/docs/latest/develop/reference/command-tips/
-inline std::vector<std::string> tips(const Command& command) {
+inline std::vector<std::string> routing_policy_tips(const Command& command) {
   constexpr std::array<std::string_view, 8> kResponsePolicies = {
       "all_succeeded", "one_succeeded", "agg_sum", "agg_logical_and", "", "", "special", "special"};
-  const Reach reach = command.reach;
-  const bool is_for_all =
-      reach == Reach::kDatabase || reach == Reach::kCode || reach == Reach::kEverything;
-  if (!is_for_all && reach != Reach::kEachKey) return {};
-  const std::string split = command.merge == ReplyMerge::kCursor ? "special"
-                            : is_for_all                         ? "all_shards"
-                                                                 : "multi_shard";
+  const AccessScope reach = command.access_scope;
+  const bool is_for_all = reach == AccessScope::kDatabase || reach == AccessScope::kStoredScripts ||
+                          reach == AccessScope::kEverything;
+  if (!is_for_all && reach != AccessScope::kEachKey) return {};
+  const std::string split = command.merge == ReplyMergePolicy::kCursor ? "special"
+                            : is_for_all                               ? "all_shards"
+                                                                       : "multi_shard";
   const std::string merge(kResponsePolicies[static_cast<std::size_t>(command.merge)]);
   if (merge.empty()) return {"request_policy:" + split};
   return {"request_policy:" + split, "response_policy:" + merge};
@@ -111,7 +111,7 @@ inline void end_range_key_spec(int last, int step, int limit, resp::Writer& repl
 }
 
 // Writes the specification of the keys that follow a numkeys argument.
-inline void describe_counted_keys(const KeyPositions& keys, resp::Writer& reply) {
+inline void write_numkeys_key_spec(const KeyPositions& keys, resp::Writer& reply) {
   begin_key_spec(keys.first == 0 ? keys.access : "RO access", keys.numkeys_at, "keynum", reply);
   reply.field("keynumidx", 0);
   reply.field("firstkey", 1);
@@ -119,44 +119,44 @@ inline void describe_counted_keys(const KeyPositions& keys, resp::Writer& reply)
 }
 
 // Writes the specification of stream keys: the first half of the arguments after STREAMS.
-inline void describe_stream_keys(const KeyPositions& keys, resp::Writer& reply) {
+inline void write_streams_key_spec(const KeyPositions& keys, resp::Writer& reply) {
   begin_key_spec(keys.access, keys.streams_at, "range", reply, "STREAMS");
   end_range_key_spec(-1, 1, 2, reply);
 }
 
 // Writes the specification of the key that follows STORE or STOREDIST.
-inline void describe_stored_key(const KeyPositions& keys, std::string_view keyword,
-                                resp::Writer& reply) {
+inline void write_store_key_spec(const KeyPositions& keys, std::string_view keyword,
+                                 resp::Writer& reply) {
   begin_key_spec("OW update", keys.store_at, "range", reply, keyword);
   end_range_key_spec(0, 1, 0, reply);
 }
 
 // Writes the command's key specifications, as COMMAND INFO shows them.
-inline void describe_keys(const Command& command, resp::Writer& reply) {
+inline void write_key_specs(const Command& command, resp::Writer& reply) {
   const KeyPositions& keys = command.keys;
   if (keys.streams_at != 0) {
     reply.set(1);
-    return describe_stream_keys(keys, reply);
+    return write_streams_key_spec(keys, reply);
   }
   const bool stores = keys.store_at != 0;
   const bool stores_distances = stores && command.group == "geo";
   reply.set((keys.first != 0 ? 1U : 0U) + (keys.numkeys_at != 0 ? 1U : 0U) + (stores ? 1U : 0U) +
             (stores_distances ? 1U : 0U));
   if (keys.first == 0) {
-    if (keys.numkeys_at != 0) describe_counted_keys(keys, reply);
+    if (keys.numkeys_at != 0) write_numkeys_key_spec(keys, reply);
     return;
   }
   begin_key_spec(keys.access, keys.first, "range", reply);
   end_range_key_spec(keys.last < 0 ? keys.last : keys.last - keys.first, keys.step, 0, reply);
-  if (keys.numkeys_at != 0) describe_counted_keys(keys, reply);
-  if (stores) describe_stored_key(keys, "STORE", reply);
-  if (stores_distances) describe_stored_key(keys, "STOREDIST", reply);
+  if (keys.numkeys_at != 0) write_numkeys_key_spec(keys, reply);
+  if (stores) write_store_key_spec(keys, "STORE", reply);
+  if (stores_distances) write_store_key_spec(keys, "STOREDIST", reply);
 }
 
 }  // namespace detail
 
 // Writes the ten-element array that describes one command: https://redis.io/commands/command/
-inline void describe(const Command& command, resp::Writer& reply) {
+inline void describe_command(const Command& command, resp::Writer& reply) {
   reply.array(10);
   reply.bulk(command.name);
   reply.integer(command.arity);
@@ -164,20 +164,20 @@ inline void describe(const Command& command, resp::Writer& reply) {
   reply.integer(command.keys.first);
   reply.integer(command.keys.last);
   reply.integer(command.keys.step);
-  detail::write_string_set(categories(command), reply);
-  detail::write_string_set(detail::tips(command), reply);
-  detail::describe_keys(command, reply);
+  detail::write_string_set(acl_categories_of(command), reply);
+  detail::write_string_set(detail::routing_policy_tips(command), reply);
+  detail::write_key_specs(command, reply);
   if (command.subcommands.empty()) return reply.set(0);
   reply.array(command.subcommands.size());
-  for (const Command& subcommand : command.subcommands) describe(subcommand, reply);
+  for (const Command& subcommand : command.subcommands) describe_command(subcommand, reply);
 }
 
 // ---- COMMAND and its subcommands ----------------------------------------------------------------
 
 // Implements COMMAND without a subcommand: describes every command.
-inline void all(CommandTable commands, Args /*request*/, resp::Writer& reply) {
+inline void describe_all_commands(CommandTable commands, Args /*request*/, resp::Writer& reply) {
   reply.array(commands.size());
-  for (const Command& command : commands) describe(command, reply);
+  for (const Command& command : commands) describe_command(command, reply);
 }
 
 // Implements COMMAND COUNT.
@@ -188,14 +188,14 @@ inline void count(CommandTable commands, Args /*request*/, resp::Writer& reply) 
 // Implements COMMAND INFO.
 inline void info(CommandTable commands, Args request, resp::Writer& reply) {
   const Args names = request.subspan(2);
-  if (names.empty()) return all(commands, request, reply);
+  if (names.empty()) return describe_all_commands(commands, request, reply);
   reply.array(names.size());
   for (const std::string_view name : names) {
-    const Command* command = find_full_name(commands, name);
+    const Command* command = find_by_full_name(commands, name);
     if (command == nullptr) {
       reply.null();
     } else {
-      describe(*command, reply);
+      describe_command(*command, reply);
     }
   }
 }
@@ -208,9 +208,9 @@ inline bool matches_filter(const Command& command, std::string_view kind, std::s
                            GlobMatcher& glob) {
   if (equals_ignoring_case(kind, "module")) return false;
   if (equals_ignoring_case(kind, "pattern")) {
-    return glob.matches(value, command.name, Case::kInsensitive);
+    return glob.matches(value, command.name, CaseSensitivity::kInsensitive);
   }
-  const std::vector<std::string_view> names = categories(command);
+  const std::vector<std::string_view> names = acl_categories_of(command);
   return std::any_of(names.begin(), names.end(), [&](std::string_view category) {
     return equals_ignoring_case(category.substr(1), value);
   });
@@ -231,7 +231,7 @@ inline void list(CommandTable commands, Args request, resp::Writer& reply) {
         (equals_ignoring_case(filters[1], "module") || equals_ignoring_case(filters[1], "aclcat") ||
          equals_ignoring_case(filters[1], "pattern"));
     if (!known) return reply.error("ERR syntax error");
-    GlobMatcher glob(GlobMatcher::kEventLoopSteps);
+    GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop);
     const auto add_if_passes = [&](const Command& command) {
       if (detail::matches_filter(command, filters[1], filters[2], glob))
         names.push_back(command.name);
@@ -240,7 +240,7 @@ inline void list(CommandTable commands, Args request, resp::Writer& reply) {
       add_if_passes(command);
       for (const Command& subcommand : command.subcommands) add_if_passes(subcommand);
     }
-    if (glob.is_exhausted()) return reply.error(kPatternTooSlowError);
+    if (glob.is_over_step_limit()) return reply.error(kPatternTooSlowError);
   }
   reply.array(names.size());
   for (const std::string_view name : names) reply.bulk(name);
@@ -250,13 +250,13 @@ namespace detail {
 
 // Returns the keys of a request. If it is invalid or has no keys, writes an error reply and returns
 // an empty list.
-inline std::vector<std::string_view> keys_of(CommandTable commands, Args args,
-                                             resp::Writer& reply) {
+inline std::vector<std::string_view> extract_keys_or_reply(CommandTable commands, Args args,
+                                                           resp::Writer& reply) {
   std::vector<std::string_view> keys;
   const Command* command = resolve_subcommand(find_command(commands, args[0]), args);
   if (command == nullptr) {
     reply.error("ERR Invalid command specified");
-  } else if (!arity_fits(*command, args.size())) {
+  } else if (!has_valid_arity(*command, args.size())) {
     reply.error("ERR Invalid number of arguments specified for command");
   } else {
     const bool are_keys = command->keys.access != "not_key";  // "not_key" marks shard channels
@@ -270,7 +270,8 @@ inline std::vector<std::string_view> keys_of(CommandTable commands, Args args,
 
 // Implements COMMAND GETKEYS.
 inline void get_keys(CommandTable commands, Args request, resp::Writer& reply) {
-  const std::vector<std::string_view> keys = detail::keys_of(commands, request.subspan(2), reply);
+  const std::vector<std::string_view> keys =
+      detail::extract_keys_or_reply(commands, request.subspan(2), reply);
   if (keys.empty()) return;
   reply.array(keys.size());
   for (const std::string_view key : keys) reply.bulk(key);
@@ -278,7 +279,7 @@ inline void get_keys(CommandTable commands, Args request, resp::Writer& reply) {
 
 inline void get_keys_and_flags(CommandTable commands, Args request, resp::Writer& reply) {
   const Args args = request.subspan(2);
-  const std::vector<std::string_view> keys = detail::keys_of(commands, args, reply);
+  const std::vector<std::string_view> keys = detail::extract_keys_or_reply(commands, args, reply);
   if (keys.empty()) return;
   const std::string_view access =
       resolve_subcommand(find_command(commands, args[0]), args)->keys.access;

@@ -70,7 +70,7 @@ const seshat::CommandIndex& seshat::kv::index() {
                                     list_commands::kTable,
                                     set_commands::kTable,
                                     sort_commands::kTable,
-                                    sorted_set_commands::kAlgebraTable,
+                                    sorted_set_commands::kSetOperationTable,
                                     sorted_set_commands::kTable,
                                     stream_commands::kTable,
                                     stream_group_commands::kTable,

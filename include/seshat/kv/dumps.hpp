@@ -51,38 +51,37 @@ using collections::StreamId;
 
 // Adds one part of a backed-up stream, such as an entry or a consumer group, to `stream`. Returns
 // false if the part is damaged or inconsistent with the earlier parts.
-[[nodiscard]] bool add_part(Stream& stream, std::string_view part, std::uint64_t now_ms);
+[[nodiscard]] bool restore_part(Stream& stream, std::string_view part, std::uint64_t now_ms);
 
 using backup::StreamPart;
 
 // Encodes one stream entry for a backup.
-inline std::string stream_entry_part(const StreamId& id, std::string_view value) {
+inline std::string encode_entry(const StreamId& id, std::string_view value) {
   const std::string text = text_of(id);
   StreamPart part = backup::stream_entry_part(text);
-  collections::Fields fields(value);
+  collections::StreamEntryFields fields(value);
   for (std::size_t i = 0; i < fields.count(); ++i) part.push_back(fields.next());
   return serialize_stream_part(part);
 }
 
 // Encodes the stream's metadata for a backup: its last id, entries added, and highest deleted id.
-inline std::string stream_metadata_part(Stream& stream) {
-  const Stream::Head& head = stream.head();
+inline std::string encode_metadata(Stream& stream) {
+  const Stream::Metadata& head = stream.metadata();
   return serialize_stream_part(backup::stream_metadata_part(
-      text_of(head.last_id), std::to_string(head.added), text_of(head.deleted_id)));
+      text_of(head.last_id), std::to_string(head.entries_added), text_of(head.max_deleted_id)));
 }
 
 // Encodes the consumer group `name` for a backup.
-inline std::string stream_group_part(Stream& stream, std::string_view name) {
+inline std::string encode_consumer_group(Stream& stream, std::string_view name) {
   const ConsumerGroup group(stream, name);
   const auto& read = group.entries_read();
-  return serialize_stream_part(backup::stream_group_part(name, text_of(group.last_id()),
+  return serialize_stream_part(backup::stream_group_part(name, text_of(group.last_delivered_id()),
                                                          read ? std::to_string(*read) : "-1"));
 }
 
 // Encodes a consumer or a pending entry of `group` for a backup. Returns an empty string if
 // `element` is neither.
-inline std::string consumer_or_pending_part(ConsumerGroup& group,
-                                            const collections::Element& element) {
+inline std::string encode_group_element(ConsumerGroup& group, const collections::Element& element) {
   std::optional<std::string> part;
   ConsumerGroup::decode_element(
       element,
@@ -93,8 +92,8 @@ inline std::string consumer_or_pending_part(ConsumerGroup& group,
       },
       [&](const StreamId& id, const collections::PendingEntry& entry) {
         part = serialize_stream_part(backup::stream_pending_entry_part(
-            group.name(), group.name_of(entry.consumer), text_of(id),
-            std::to_string(entry.delivered_ms), std::to_string(entry.deliveries)));
+            group.name(), group.consumer_name(entry.consumer), text_of(id),
+            std::to_string(entry.delivered_ms), std::to_string(entry.delivery_count)));
       });
   return part.value_or(std::string());
 }
@@ -110,14 +109,14 @@ template <class Visit>
     stream.visit({position, length - position}, collections::Direction::kForward,
                  [&](const StreamId& id, std::string_view fields) {
                    ++position;
-                   return wants_more = visit(stream_entry_part(id, fields));
+                   return wants_more = visit(encode_entry(id, fields));
                  });
     if (!wants_more || stream.failed()) return position;
   }
   if (position == length) {
     ++position;
     if (length == 0) wants_more = visit(serialize_stream_part(backup::empty_stream_part()));
-    wants_more = visit(stream_metadata_part(stream)) && wants_more;
+    wants_more = visit(encode_metadata(stream)) && wants_more;
     if (!wants_more) return position;
   }
   std::map<std::uint32_t, ConsumerGroup> groups;
@@ -131,10 +130,10 @@ template <class Visit>
     ++position;
     std::string part;
     if (element.key.starts_with(Stream::kGroupKeyPrefix)) {
-      part = stream_group_part(stream, element.key.substr(1));
-    } else if (const auto group = groups.find(ConsumerGroup::group_number_in(element.key));
+      part = encode_consumer_group(stream, element.key.substr(1));
+    } else if (const auto group = groups.find(ConsumerGroup::group_number_from_key(element.key));
                group != groups.end()) {
-      part = consumer_or_pending_part(group->second, element);
+      part = encode_group_element(group->second, element);
     }
     return wants_more = part.empty() || visit(part);
   });
@@ -148,10 +147,10 @@ inline std::optional<StreamId> parse_id(std::string_view text) {
 
 // Appends the entry in the XADD command `part` to `stream`. Returns false if `part` is invalid. The
 // MAXLEN form stands for an empty stream and adds nothing.
-inline bool add_entry(Stream& stream, const StreamPart& part) {
+inline bool restore_entry(Stream& stream, const StreamPart& part) {
   if (part[1] == "MAXLEN") return true;
   const auto id = parse_id(part[1]);
-  if (!id || *id <= stream.head().last_id || part.size() % 2 != 0) return false;
+  if (!id || *id <= stream.metadata().last_id || part.size() % 2 != 0) return false;
   stream.append(*id, std::span(part).subspan(2));
   return true;
 }
@@ -161,44 +160,45 @@ inline bool restore_stream_metadata(Stream& stream, const StreamPart& part) {
   const auto last_id = parse_id(part[1]);
   const auto added = parse_number<std::uint64_t>(part[3]);
   const auto deleted_id = parse_id(part[5]);
-  if (!last_id || !added || !deleted_id || *last_id < stream.head().last_id) return false;
-  stream.head().last_id = *last_id;
-  stream.head().added = *added;
-  stream.head().deleted_id = *deleted_id;
+  if (!last_id || !added || !deleted_id || *last_id < stream.metadata().last_id) return false;
+  stream.metadata().last_id = *last_id;
+  stream.metadata().entries_added = *added;
+  stream.metadata().max_deleted_id = *deleted_id;
   return true;
 }
 
 // Restores a consumer group's pending entry from `part`. Returns false if `part` is invalid.
-inline bool add_pending_entry(Stream& stream, const StreamPart& part, std::uint64_t now_ms) {
+inline bool restore_pending_entry(Stream& stream, const StreamPart& part, std::uint64_t now_ms) {
   if (part.size() != 11) return false;
   ConsumerGroup group(stream, part[1]);
   const auto id = parse_id(part[4]);
   const auto delivered_ms = parse_number<std::uint64_t>(part[6]);
   const auto deliveries = parse_number<std::uint64_t>(part[8]);
   if (!group.exists() || !id || !delivered_ms || !deliveries) return false;
-  const auto known = group.consumer(part[2]);
-  const std::uint32_t consumer = known ? known->number : group.add_consumer(part[2], now_ms);
-  group.assign(*id, {consumer, *delivered_ms, *deliveries}, group.pending(*id));
+  const auto known = group.find_consumer(part[2]);
+  const std::uint32_t consumer =
+      known ? known->number : group.add_or_touch_consumer(part[2], now_ms);
+  group.put_pending(*id, {consumer, *delivered_ms, *deliveries}, group.find_pending(*id));
   return true;
 }
 
-inline bool add_part(Stream& stream, std::string_view bytes, std::uint64_t now_ms) {
+inline bool restore_part(Stream& stream, std::string_view bytes, std::uint64_t now_ms) {
   const auto part = backup::parse_stream_part(bytes);
   if (!part) return false;
-  if (part->front() == "XADD") return add_entry(stream, *part);
+  if (part->front() == "XADD") return restore_entry(stream, *part);
   if (part->front() == "XSETID") return restore_stream_metadata(stream, *part);
-  if (part->front() == "XCLAIM") return add_pending_entry(stream, *part, now_ms);
+  if (part->front() == "XCLAIM") return restore_pending_entry(stream, *part, now_ms);
   ConsumerGroup group(stream, (*part)[2]);
   if ((*part)[1] == "CREATECONSUMER") {
     const auto time = [&](std::size_t at) {
       return at < part->size() ? parse_number<std::uint64_t>((*part)[at]).value_or(0) : now_ms;
     };
-    if (group.exists()) group.add_consumer((*part)[3], time(4), time(5));
+    if (group.exists()) group.add_or_touch_consumer((*part)[3], time(4), time(5));
     return group.exists();
   }
   const auto last_id = parse_id((*part)[3]);
   if (!last_id || part->size() != 6 || group.exists()) return false;
-  group.set(*last_id, parse_number<std::uint64_t>((*part)[5]));
+  group.create_or_update(*last_id, parse_number<std::uint64_t>((*part)[5]));
   return true;
 }
 
@@ -218,28 +218,28 @@ inline constexpr std::size_t kFooterBytes = 10;
 }  // namespace dump_payloads
 
 // Returns the backup type that corresponds to the value type, or nullopt if there is none.
-[[nodiscard]] inline std::optional<backup::Type> backup_type_of(ValueType type) {
+[[nodiscard]] inline std::optional<backup::RecordType> backup_type_of(ValueType type) {
   switch (type) {
     case ValueType::kString:
     case ValueType::kPagedString:
-      return backup::Type::kString;
+      return backup::RecordType::kString;
     case ValueType::kHash:
-      return backup::Type::kHash;
+      return backup::RecordType::kHash;
     case ValueType::kList:
-      return backup::Type::kList;
+      return backup::RecordType::kList;
     case ValueType::kSet:
-      return backup::Type::kSet;
+      return backup::RecordType::kSet;
     case ValueType::kSortedSet:
-      return backup::Type::kSortedSet;
+      return backup::RecordType::kSortedSet;
     case ValueType::kStream:
-      return backup::Type::kStream;
+      return backup::RecordType::kStream;
   }
   return std::nullopt;
 }
 
 // Converts an element of a collection to its backup form. The result points into `element`.
-[[nodiscard]] inline backup::Element backup_element(ValueType type,
-                                                    const collections::Element& element) {
+[[nodiscard]] inline backup::Element to_backup_element(ValueType type,
+                                                       const collections::Element& element) {
   using collections::SortedSet;
   if (type == ValueType::kList) return {element.value};
   if (type != ValueType::kSortedSet) return {element.key, element.value};
@@ -247,9 +247,11 @@ inline constexpr std::size_t kFooterBytes = 10;
 }
 
 // Converts a hash field, with its value and expiry time, to an element of a backup record.
-[[nodiscard]] inline backup::Element backup_field(Hash& hash, const collections::Element& field) {
-  return {
-      .name = field.key, .value = field.value, .expires_at_ms = hash.expiry(field.key).value_or(0)};
+[[nodiscard]] inline backup::Element field_to_backup_element(Hash& hash,
+                                                             const collections::Element& field) {
+  return {.name = field.key,
+          .value = field.value,
+          .expires_at_ms = hash.field_expiry_ms(field.key).value_or(0)};
 }
 
 // ---- Payloads -----------------------------------------------------------------------------------
@@ -258,13 +260,15 @@ namespace dump_payloads {
 
 // Appends the RDB version and the checksum to a payload.
 inline void append_footer(std::string& payload) {
-  const bool has_times = payload.starts_with(backup::rdb_type_number(backup::Type::kExpiringHash));
+  const bool has_times =
+      payload.starts_with(backup::rdb_type_byte(backup::RecordType::kExpiringHash));
   append_little_endian(payload, has_times ? kFieldExpiryRdbVersion : kRdbVersion, 2);
   append_little_endian(payload, crc64(payload), 8);
 }
 
 // Returns the payload without its version and checksum, or nullopt if the checksum is wrong.
-[[nodiscard]] inline std::optional<std::string_view> without_footer(std::string_view payload) {
+[[nodiscard]] inline std::optional<std::string_view> verify_and_strip_footer(
+    std::string_view payload) {
   if (payload.size() < kFooterBytes) return std::nullopt;
   const std::string_view value = payload.substr(0, payload.size() - kFooterBytes);
   const std::string_view footer = payload.substr(value.size());
@@ -275,21 +279,22 @@ inline void append_footer(std::string& payload) {
 
 // A reader for a payload without its footer. It accepts strings above the size limit for values,
 // because one RDB string may pack many elements, such as 100 entries of a stream.
-class Input {
+class PayloadReader {
  public:
-  Input(std::string_view value, std::uint64_t max_value_size_bytes)
-      : input_(backup::RdbInput::from_memory(value),
-               std::max<std::uint64_t>(max_value_size_bytes, max_packed_bytes(value))) {}
+  PayloadReader(std::string_view value, std::uint64_t max_value_size_bytes)
+      : input_(backup::RdbInput::make_memory_reader(value),
+               std::max<std::uint64_t>(max_value_size_bytes, max_packed_string_bytes(value))) {}
   [[nodiscard]] backup::RdbInput& operator*() { return input_; }
   [[nodiscard]] backup::RdbInput* operator->() { return &input_; }
 
  private:
   // Returns the size up to which a listpack or other packed string in `value` is always accepted.
-  [[nodiscard]] static std::uint64_t max_packed_bytes(std::string_view value) {
-    constexpr std::uint64_t kMaxBytes = 1 << 20;
+  [[nodiscard]] static std::uint64_t max_packed_string_bytes(std::string_view value) {
+    constexpr std::uint64_t kDefaultLimitBytes = 1 << 20;
     const bool is_stream =
         !value.empty() && backup::is_rdb_stream(static_cast<std::uint8_t>(value.front()));
-    return is_stream ? std::max<std::uint64_t>(value.size(), kMaxBytes) : kMaxBytes;
+    return is_stream ? std::max<std::uint64_t>(value.size(), kDefaultLimitBytes)
+                     : kDefaultLimitBytes;
   }
 
   backup::RdbInput input_;
@@ -298,24 +303,24 @@ class Input {
 // Returns whether the payload holds one complete value whose elements have allowed sizes.
 //
 // Three bytes of a compressed string may expand to 264. So the total size of the elements is
-// limited, too, to about the memory limit of a log entry (KeyValueMachine). Otherwise an 8 MB
+// limited, too, to about the memory limit of a log entry (KeyValueStateMachine). Otherwise an 8 MB
 // payload could take a second here and 700 MB of memory on every node.
-inline bool is_valid(Input& input, std::size_t size_bytes, std::uint64_t version,
-                     std::uint64_t max_value_size_bytes) {
+inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::uint64_t version,
+                             std::uint64_t max_value_size_bytes) {
   constexpr std::uint64_t kBaseSizeLimitBytes = 64ULL << 20;
-  constexpr std::size_t kBytesAddedPerElement = 4;
+  constexpr std::size_t kOverheadPerElementBytes = 4;
   const std::uint64_t max_total_bytes =
       kBaseSizeLimitBytes + 4 * (size_bytes + max_value_size_bytes);
   std::uint64_t total_bytes = 0;
   const std::uint8_t type = input->read_byte();
   std::uint64_t count = 1;
   std::size_t longest_bytes = 0;
-  if (backup::RdbElementReader::type_of(type, version)) {
+  if (backup::RdbElementReader::collection_type_of(type, version)) {
     backup::RdbElementReader elements(*input, type, version);
     count = 0;
     for (backup::Element element; elements.next(element); ++count) {
-      longest_bytes = std::max(longest_bytes, element.longest_bytes());
-      total_bytes += element.name.size() + element.value.size() + kBytesAddedPerElement;
+      longest_bytes = std::max(longest_bytes, element.longest_argument_bytes());
+      total_bytes += element.name.size() + element.value.size() + kOverheadPerElementBytes;
       if (total_bytes > max_total_bytes) return false;
     }
   } else {
@@ -331,11 +336,11 @@ inline bool is_valid(Input& input, std::size_t size_bytes, std::uint64_t version
 // Returns the work limit for validating a RESTORE payload. A payload is validated twice. The first
 // validation checks the arguments, and must accept the payload if it reaches this limit. The second
 // runs when the command is applied, and its work is counted.
-[[nodiscard]] inline std::uint64_t max_work_bytes(const WriteCall& call) {
+[[nodiscard]] inline std::uint64_t validation_work_limit(const WriteCall& call) {
   constexpr std::uint64_t kMaxWorkOnEventLoopBytes = 50'000;
   if (call.entry == nullptr) return call.is_urgent ? kMaxWorkOnEventLoopBytes : Budget::kUnlimited;
   if (call.entry->keys.cluster_version() < ClusterVersion::k1_1) return Budget::kUnlimited;
-  return call.checking() ? 0 : call.keys->rows().work_left_bytes();
+  return call.is_validating() ? 0 : call.keys->rows().remaining_work_units();
 }
 
 }  // namespace dump_payloads
@@ -349,11 +354,11 @@ void dump_elements(const ReadCall& call, CollectionReader& in, std::string& payl
   auto* contents = in.open<kType>(call.args[1]);
   if (contents == nullptr) return;
   Collection& collection = collection_calls_detail::collection_of(*contents);
-  const backup::Type type = *backup_type_of(kType);
-  payload.assign(1, backup::rdb_type_number(type));
+  const backup::RecordType type = *backup_type_of(kType);
+  payload.assign(1, backup::rdb_type_byte(type));
   backup::append_rdb_length(collection.size(), payload);
   collection.visit(0, collection.size(), Direction::kForward, [&](const Element& element) {
-    backup::append_rdb_element(type, backup_element(kType, element), payload);
+    backup::append_rdb_element(type, to_backup_element(kType, element), payload);
     return payload.size() <= call.budget.memory_bytes;
   });
 }
@@ -361,11 +366,12 @@ void dump_elements(const ReadCall& call, CollectionReader& in, std::string& payl
 inline void dump_hash(const ReadCall& call, CollectionReader& in, std::string& payload) {
   Hash* hash = in.open<ValueType::kHash>(call.args[1]);
   if (hash == nullptr || hash->empty()) return;
-  const auto type = hash->times() != nullptr ? backup::Type::kExpiringHash : backup::Type::kHash;
-  payload.assign(1, backup::rdb_type_number(type));
+  const auto type = hash->expiry_collection() != nullptr ? backup::RecordType::kExpiringHash
+                                                         : backup::RecordType::kHash;
+  payload.assign(1, backup::rdb_type_byte(type));
   backup::append_rdb_collection_header(type, hash->size(), payload);
   hash->visit(0, hash->size(), Direction::kForward, [&](const Element& field) {
-    backup::append_rdb_element(type, backup_field(*hash, field), payload);
+    backup::append_rdb_element(type, field_to_backup_element(*hash, field), payload);
     return payload.size() <= call.budget.memory_bytes;
   });
 }
@@ -386,14 +392,14 @@ inline bool dump_stream(const ReadCall& call, CollectionReader& in, std::string&
 }
 
 inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     const std::optional<ValueType> type = in.type_of(call.args[1]);
     if (!type) return reply.null();
     std::string payload;
     switch (*type) {
       case ValueType::kString:
       case ValueType::kPagedString:
-        if (const auto text = in.text(call.args[1])) {
+        if (const auto text = in.read_string(call.args[1])) {
           payload.assign(1, '\0');
           backup::append_rdb_string(*text, payload);
         }
@@ -418,7 +424,7 @@ inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
     if (payload.empty()) return reply.null();
     dump_payloads::append_footer(payload);
     reply.bulk(payload);
-    (void)in.has_room();
+    (void)in.is_within_memory_limit();
   });
 }
 
@@ -429,7 +435,7 @@ struct RestoreOptions {
 };
 
 // Parses the TTL and options of RESTORE. If they are invalid, writes an error and returns nullopt.
-inline std::optional<RestoreOptions> parse_restore(const WriteCall& call) {
+inline std::optional<RestoreOptions> parse_restore_options(const WriteCall& call) {
   RestoreOptions options;
   const auto refuse = [&](std::string_view problem) -> std::optional<RestoreOptions> {
     call.reply.error(problem);
@@ -443,11 +449,11 @@ inline std::optional<RestoreOptions> parse_restore(const WriteCall& call) {
     } else if (equals_ignoring_case(option, "absttl")) {
       options.is_ttl_absolute = true;
     } else if (has_next && equals_ignoring_case(option, "idletime")) {
-      const auto idle = arguments::integer(call.reply, call.args[++i]);
+      const auto idle = arguments::parse_integer_or_reply(call.reply, call.args[++i]);
       if (!idle) return std::nullopt;
       if (*idle < 0) return refuse("ERR Invalid IDLETIME value, must be >= 0");
     } else if (has_next && equals_ignoring_case(option, "freq")) {
-      const auto frequency = arguments::integer(call.reply, call.args[++i]);
+      const auto frequency = arguments::parse_integer_or_reply(call.reply, call.args[++i]);
       if (!frequency) return std::nullopt;
       if (*frequency < 0 || *frequency > 255) {
         return refuse("ERR Invalid FREQ value, must be >= 0 and <= 255");
@@ -456,7 +462,7 @@ inline std::optional<RestoreOptions> parse_restore(const WriteCall& call) {
       return refuse(arguments::kSyntaxError);
     }
   }
-  const auto ttl_ms = arguments::integer(call.reply, call.args[2]);
+  const auto ttl_ms = arguments::parse_integer_or_reply(call.reply, call.args[2]);
   if (!ttl_ms) return std::nullopt;
   if (*ttl_ms < 0) return refuse("ERR Invalid TTL value, must be >= 0");
   options.ttl_ms = *ttl_ms;
@@ -464,7 +470,8 @@ inline std::optional<RestoreOptions> parse_restore(const WriteCall& call) {
 }
 
 // Adds the next batch of `elements` to a hash, list or set. Returns false after the last batch.
-inline bool restore_batch(Collection& value, ValueType type, backup::RdbElementReader& elements) {
+inline bool restore_element_batch(Collection& value, ValueType type,
+                                  backup::RdbElementReader& elements) {
   constexpr std::size_t kBatchElements = 4096;
   constexpr std::size_t kBatchBytes = 1 << 20;
   std::size_t size_bytes = 0;
@@ -486,14 +493,14 @@ inline bool restore_batch(Collection& value, ValueType type, backup::RdbElementR
 template <ValueType kType>
 void restore_elements(WriteCall& call, backup::RdbElementReader& elements,
                       std::optional<std::uint64_t> expires_at_ms) {
-  ChangedValue<kType> value(call, call.args[1], typename ChangedValue<kType>::Replace{});
+  ChangedValue<kType> value(call, call.args[1], typename ChangedValue<kType>::ReplaceTag{});
   if constexpr (kType == ValueType::kSortedSet) {
     for (backup::Element element; !value->failed() && elements.next(element);) {
       value->put(element.name, element.score, value->score(element.name));
     }
   } else {
     while (!value->failed() &&
-           restore_batch(collection_calls_detail::collection_of(*value), kType, elements)) {
+           restore_element_batch(collection_calls_detail::collection_of(*value), kType, elements)) {
     }
   }
   value.expire_at(expires_at_ms);
@@ -503,13 +510,13 @@ void restore_elements(WriteCall& call, backup::RdbElementReader& elements,
 inline void restore_expiring_hash(WriteCall& call, backup::RdbElementReader& fields,
                                   std::optional<std::uint64_t> expires_at_ms) {
   ChangedValue<ValueType::kHash> hash(call, call.args[1],
-                                      ChangedValue<ValueType::kHash>::Replace{});
+                                      ChangedValue<ValueType::kHash>::ReplaceTag{});
   std::map<std::string, std::pair<std::string, std::uint64_t>> by_name;
   for (backup::Element field; fields.next(field);) {
     if (!call.keys->rows().count_work(collections::kSortCostBytes)) return;
     if (field.expires_at_ms != 0 && field.expires_at_ms <= call.keys->expiry_cutoff_ms()) continue;
     by_name[std::string(field.name)] = {
-        std::string(field.value), std::min(field.expires_at_ms, collections::kMaxFieldTimeMs)};
+        std::string(field.value), std::min(field.expires_at_ms, collections::kMaxFieldExpiryMs)};
   }
   std::vector<Element> values;
   std::vector<SortedSet::ScoredMember> times;
@@ -518,7 +525,7 @@ inline void restore_expiring_hash(WriteCall& call, backup::RdbElementReader& fie
     if (field.second != 0) times.push_back({name, static_cast<double>(field.second)});
   }
   hash->put_all(values);
-  hash->add_expiries(times);
+  hash->add_field_expiries(times);
   hash.expire_at(expires_at_ms);
   hash.save();
 }
@@ -529,20 +536,21 @@ inline void restore_expiring_hash(WriteCall& call, backup::RdbElementReader& fie
 // twice. The command exists because no Redis command can make a deleted entry pending.
 inline void xrestore(WriteCall& call) {
   // The cost of each argument in a stream part. It counts towards the log entry's work limit.
-  constexpr std::uint64_t kWorkPerWord = 20;
+  constexpr std::uint64_t kWorkPerArgument = 20;
   for (const std::string_view part : call.args.subspan(2)) {
     const auto words = backup::parse_stream_part(part);
     if (!words) return call.reply.error("ERR Bad data format");
-    if (!call.count_work_since(ClusterVersion::k1_1, kWorkPerWord * words->size())) return;
-    if (!arguments::fits(call,
-                         backup::Element{.name = part, .is_stream_part = true}.longest_bytes()))
+    if (!call.count_work_from_version(ClusterVersion::k1_1, kWorkPerArgument * words->size()))
+      return;
+    if (!arguments::check_value_size(
+            call, backup::Element{.name = part, .is_stream_part = true}.longest_argument_bytes()))
       return;
   }
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedValue<ValueType::kStream> stream(call, call.args[1]);
   if (stream.is_refused()) return;
   for (const std::string_view part : call.args.subspan(2))
-    (void)stream_parts::add_part(*stream, part, call.keys->now_ms());
+    (void)stream_parts::restore_part(*stream, part, call.keys->now_ms());
   stream.save();
   call.reply.simple_string("OK");
 }
@@ -550,10 +558,10 @@ inline void xrestore(WriteCall& call) {
 inline void restore_stream(WriteCall& call, backup::RdbElementReader& elements,
                            std::optional<std::uint64_t> expires_at_ms) {
   ChangedValue<ValueType::kStream> stream(call, call.args[1],
-                                          ChangedValue<ValueType::kStream>::Replace{});
+                                          ChangedValue<ValueType::kStream>::ReplaceTag{});
   for (backup::Element element; elements.next(element);) {
     // The result can be ignored, because restore() has already validated the payload.
-    (void)stream_parts::add_part(*stream, element.name, call.keys->now_ms());
+    (void)stream_parts::restore_part(*stream, element.name, call.keys->now_ms());
   }
   stream.expire_at(expires_at_ms);
   stream.save();
@@ -562,10 +570,10 @@ inline void restore_stream(WriteCall& call, backup::RdbElementReader& elements,
 // Decodes the value of a DUMP payload, and stores it under the key that RESTORE names.
 inline void restore_value(WriteCall& call, std::string_view value,
                           std::optional<std::uint64_t> expires_at_ms) {
-  dump_payloads::Input input(value, call.max_value_size_bytes);
+  dump_payloads::PayloadReader input(value, call.max_value_size_bytes);
   const std::uint8_t type = input->read_byte();
   const std::uint64_t version = backup::dump_payload_version(call.args[3]);
-  const auto collection = backup::RdbElementReader::type_of(type, version);
+  const auto collection = backup::RdbElementReader::collection_type_of(type, version);
   if (!collection) {
     std::string text;
     input->read_string(text);
@@ -573,21 +581,21 @@ inline void restore_value(WriteCall& call, std::string_view value,
   }
   backup::RdbElementReader elements(*input, type, version);
   switch (*collection) {
-    case backup::Type::kHash:
+    case backup::RecordType::kHash:
       return restore_elements<ValueType::kHash>(call, elements, expires_at_ms);
-    case backup::Type::kExpiringHash:
+    case backup::RecordType::kExpiringHash:
       return restore_expiring_hash(call, elements, expires_at_ms);
-    case backup::Type::kList:
+    case backup::RecordType::kList:
       return restore_elements<ValueType::kList>(call, elements, expires_at_ms);
-    case backup::Type::kSet:
+    case backup::RecordType::kSet:
       return restore_elements<ValueType::kSet>(call, elements, expires_at_ms);
-    case backup::Type::kSortedSet:
+    case backup::RecordType::kSortedSet:
       return restore_elements<ValueType::kSortedSet>(call, elements, expires_at_ms);
-    case backup::Type::kStream:
+    case backup::RecordType::kStream:
       return restore_stream(call, elements, expires_at_ms);
-    case backup::Type::kString:
-    case backup::Type::kLibrary:
-    case backup::Type::kUser:
+    case backup::RecordType::kString:
+    case backup::RecordType::kLibrary:
+    case backup::RecordType::kUser:
       return;
   }
 }
@@ -613,29 +621,29 @@ inline void restore_key(WriteCall& call, const RestoreOptions& options, std::str
 // storing it, whichever is more work.
 inline void restore(WriteCall& call) {
   constexpr std::uint64_t kWorkPerPayload = 5000;
-  const auto options = parse_restore(call);
+  const auto options = parse_restore_options(call);
   if (!options) return;
-  const auto value = dump_payloads::without_footer(call.args[3]);
+  const auto value = dump_payloads::verify_and_strip_footer(call.args[3]);
   if (!value) return call.reply.error("ERR DUMP payload version or checksum are wrong");
-  const std::uint64_t max_work_bytes = dump_payloads::max_work_bytes(call);
-  dump_payloads::Input input(*value, call.max_value_size_bytes);
-  input->limit_work(max_work_bytes);
+  const std::uint64_t max_work_bytes = dump_payloads::validation_work_limit(call);
+  dump_payloads::PayloadReader input(*value, call.max_value_size_bytes);
+  input->set_work_limit(max_work_bytes);
   input->count_work(kWorkPerPayload + value->size());
-  const bool is_valid = dump_payloads::is_valid(
+  const bool is_valid = dump_payloads::is_valid_payload(
       input, value->size(), backup::dump_payload_version(call.args[3]), call.max_value_size_bytes);
-  if (!is_valid && input->work_bytes() <= max_work_bytes) call.reply.error("ERR Bad data format");
-  if (call.checking()) return;
-  const LimitedBatch& rows = call.keys->rows();
-  const std::uint64_t min_work_bytes = rows.work_bytes() + input->work_bytes();
+  if (!is_valid && input->work_units() <= max_work_bytes) call.reply.error("ERR Bad data format");
+  if (call.is_validating()) return;
+  const BudgetedBatch& rows = call.keys->rows();
+  const std::uint64_t min_work_bytes = rows.used_work_units() + input->work_units();
   if (is_valid) restore_key(call, *options, *value);
-  (void)call.keys->count_work_since(ClusterVersion::k1_1,
-                                    min_work_bytes - std::min(min_work_bytes, rows.work_bytes()));
+  (void)call.keys->count_work_from_version(
+      ClusterVersion::k1_1, min_work_bytes - std::min(min_work_bytes, rows.used_work_units()));
 }
 
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kDumpTable = in_group("generic", std::to_array<Command>({
+inline constexpr auto kDumpTable = with_default_group("generic", std::to_array<Command>({
     {.name = "dump", .read = &dump, .arity = 2, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
      .complexity = "O(N) where N is the size of the value",

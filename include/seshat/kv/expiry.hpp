@@ -17,9 +17,9 @@
 //
 // Reads never return expired keys, whether their rows exist or not (kv/keyspace.hpp). The entry
 // names the keys, and each replica removes those that have expired by the time of its state. Its
-// arguments are pairs of DatabaseState::number and a key.
+// arguments are pairs of DatabaseState::database_number and a key.
 //
-// Threads: the event loop; expired_keys() runs on the pool.
+// Threads: the event loop; find_expired_keys() runs on the pool.
 #ifndef SESHAT_KV_EXPIRY_HPP
 #define SESHAT_KV_EXPIRY_HPP
 
@@ -47,12 +47,12 @@ using ExpiryCursor = std::array<std::string, 2>;
 struct ExpiryScan {
   static constexpr std::size_t kKeysPerLogEntry = 512;
   // The size limit for the keys that one scan takes from each part of the index (see ExpiryCursor).
-  static constexpr std::size_t kMaxBytes = 1 << 20;
+  static constexpr std::size_t kMaxKeyBytesPerPart = 1 << 20;
 
   ExpiryCursor from = {};                   // index position at which the scan starts
   std::uint64_t until_ms = 0;               // the scan finds keys that expire up to this time
   std::size_t max_keys = kKeysPerLogEntry;  // limit for each of the expiry index's two parts
-  DiskRead read_mode = DiskRead::kScan;
+  DiskReadKind read_mode = DiskReadKind::kScan;
 };
 
 // The result of one scan of the expiry index.
@@ -60,19 +60,19 @@ struct ExpiredKeys {
   std::vector<std::string> keys;
   // No key outside `keys` expires before this time. The value is 0 if the scan has failed.
   std::uint64_t next_expiry_ms = 0;
-  // For each of `keys`, the internal number of its database (DatabaseState::number).
-  std::vector<std::uint32_t> numbers = {};
+  // For each of `keys`, the internal number of its database (DatabaseState::database_number).
+  std::vector<std::uint32_t> database_numbers = {};
   ExpiryCursor begin = {};  // index position of the first key found
   ExpiryCursor end = {};    // index position after the last key found
 
-  // Returns how many log entries are needed to remove `keys`; see removal_operation().
-  [[nodiscard]] std::size_t entries() const {
+  // Returns how many log entries are needed to remove `keys`; see make_removal_operation().
+  [[nodiscard]] std::size_t log_entry_count() const {
     return (keys.size() + ExpiryScan::kKeysPerLogEntry - 1) / ExpiryScan::kKeysPerLogEntry;
   }
 };
 
 // Returns the position in the expiry index just before all rows with this expiry time.
-[[nodiscard]] inline std::string expiry_position(std::uint64_t time_ms) {
+[[nodiscard]] inline std::string expiry_index_position(std::uint64_t time_ms) {
   std::string place;
   append_big_endian(place, time_ms, 8);
   return place;
@@ -80,33 +80,34 @@ struct ExpiredKeys {
 
 // Decides when the leader scans the expiry index, and tracks the entries that remove the keys.
 //
-//   kIdle ── begin() ──> kScanning ── found() ──> kRemoving ── all entries have ended ──> kIdle
+//   kIdle ── begin() ──> kScanning ── on_scan_result() ──> kRemoving ── all entries have ended ──> kIdle
 //                            ^                        │ the round has more keys
 //                            └── begin() ── kHasMore <┘
-class Expiry final : public Waiter {
+class ExpiryScheduler final : public Waiter {
  public:
   // Records that log entries have added `rows` rows to the expiry index, the earliest of which
   // expires at `earliest_ms`.
-  void add(std::uint64_t earliest_ms, std::uint64_t rows) {
+  void on_index_rows_added(std::uint64_t earliest_ms, std::uint64_t rows) {
     earliest_added_expiry_ms_ = std::min(earliest_added_expiry_ms_, earliest_ms);
-    added_rows_ += rows;
+    added_index_rows_ += rows;
   }
   // Makes the next round of scans read the expiry index from its beginning.
-  void reset() { earliest_added_expiry_ms_ = 0; }
+  void rescan_from_start() { earliest_added_expiry_ms_ = 0; }
 
   // Returns the scan to run now, or nullopt if no scan is due. `time_ms` is the leader's clock.
-  [[nodiscard]] std::optional<ExpiryScan> begin(std::uint64_t now_ms, std::uint64_t time_ms) {
+  [[nodiscard]] std::optional<ExpiryScan> begin_scan_if_due(std::uint64_t now_ms,
+                                                            std::uint64_t time_ms) {
     if (state_ == State::kScanning || state_ == State::kRemoving) return std::nullopt;
-    const std::uint64_t added_rows = std::exchange(added_rows_, 0);
+    const std::uint64_t added_rows = std::exchange(added_index_rows_, 0);
     if (state_ == State::kHasMore) {
-      scan_.read_mode = DiskRead::kManyLookups;
+      scan_.read_mode = DiskReadKind::kManyLookups;
       scan_.max_keys = ExpiryScan::kKeysPerLogEntry + 2 * added_rows;
     } else {
       if (now_ms < next_round_at_ms_ ||
           std::min(next_expiry_ms_, earliest_added_expiry_ms_) > time_ms)
         return std::nullopt;
       const std::string added =
-          expiry_position(std::exchange(earliest_added_expiry_ms_, Keyspace::kNever));
+          expiry_index_position(std::exchange(earliest_added_expiry_ms_, Keyspace::kNeverExpires));
       scan_ = {{std::min(scan_.from[0], added), std::min(scan_.from[1], added)}, time_ms};
       next_round_at_ms_ = now_ms + kRoundIntervalMs;
     }
@@ -115,31 +116,31 @@ class Expiry final : public Waiter {
   }
   // Accepts the result of a scan. The caller must then propose the log entries that remove the
   // found keys, with this object as their Waiter.
-  void found(const ExpiredKeys& found) {
+  void on_scan_result(const ExpiredKeys& found) {
     state_ = State::kRemoving;
     next_expiry_ms_ = found.next_expiry_ms;
     if (next_expiry_ms_ != 0) scan_.from = found.begin;
     scan_end_ = found.end;
-    entries_in_flight_ = found.entries();
-    remaining_keys_ = found.keys.size();
+    entries_in_flight_ = found.log_entry_count();
+    keys_left_to_remove_ = found.keys.size();
     was_removal_slow_ = false;
     if (entries_in_flight_ == 0) end_scan();
   }
   // Returns whether more expired keys remain, so that begin() should be called at once.
-  [[nodiscard]] bool has_more() const { return state_ == State::kHasMore; }
+  [[nodiscard]] bool has_more_expired_keys() const { return state_ == State::kHasMore; }
   // Returns how many expired keys were removed by entries that this node proposed.
-  [[nodiscard]] std::uint64_t removed() const { return removed_key_count_; }
+  [[nodiscard]] std::uint64_t removed_key_count() const { return removed_key_count_; }
 
   // Records the outcome of a log entry that removed expired keys.
-  void done(const Outcome& outcome) override {
+  void on_done(const Outcome& outcome) override {
     removed_key_count_ += static_cast<std::uint64_t>(outcome.integer);
-    remaining_keys_ -= static_cast<std::size_t>(outcome.integer);
+    keys_left_to_remove_ -= static_cast<std::size_t>(outcome.integer);
     was_removal_slow_ = was_removal_slow_ || outcome.was_slow;
     if (--entries_in_flight_ == 0) end_scan();
   }
   // Does nothing, because this waiter waits only for proposals, never for reads.
-  void readable() override {}
-  void failed(Refusal refusal) override {
+  void on_readable() override {}
+  void on_failed(Refusal refusal) override {
     next_expiry_ms_ = 0;
     // If the log is full, retry at once. Otherwise client writes would take all the log space that
     // becomes free.
@@ -157,7 +158,7 @@ class Expiry final : public Waiter {
   // the expired keys has failed, or has stopped early because it was slow, a later scan reads the
   // same rows again.
   void end_scan() {
-    if (was_removal_slow_ && remaining_keys_ != 0) next_expiry_ms_ = next_round_at_ms_ = 0;
+    if (was_removal_slow_ && keys_left_to_remove_ != 0) next_expiry_ms_ = next_round_at_ms_ = 0;
     if (next_expiry_ms_ != 0) scan_.from = scan_end_;
     const bool continues = next_expiry_ms_ != 0 && next_expiry_ms_ <= scan_.until_ms;
     state_ = continues ? State::kHasMore : State::kIdle;
@@ -167,8 +168,8 @@ class Expiry final : public Waiter {
   ExpiryScan scan_;
   std::uint64_t next_round_at_ms_ = 0;
   std::uint64_t earliest_added_expiry_ms_ =
-      Keyspace::kNever;           // earliest expiry time added during this round of scans
-  std::uint64_t added_rows_ = 0;  // index rows added since the scan began
+      Keyspace::kNeverExpires;          // earliest expiry time added during this round of scans
+  std::uint64_t added_index_rows_ = 0;  // index rows added since the scan began
   std::uint64_t removed_key_count_ = 0;
 
   // The members below describe the last scan for expired keys, and how far the removal of those
@@ -178,7 +179,7 @@ class Expiry final : public Waiter {
   // The number of proposed log entries that remove expired keys and have not completed yet.
   std::size_t entries_in_flight_ = 0;
   // The number of expired keys that the last scan found and that are not removed yet.
-  std::size_t remaining_keys_ = 0;
+  std::size_t keys_left_to_remove_ = 0;
   bool was_removal_slow_ = false;
 };
 
@@ -192,40 +193,39 @@ inline constexpr std::size_t kMaxSkippedRows = 1024;
 // Adds the expired keys in one part of the expiry index to `found`. Part 0 covers the database with
 // the internal id 0, and part 1 covers all others. Skips the slots and databases in `absent`, which
 // this shard does not own.
-inline Lookup find_expired_in_part(std::size_t part, const OrderedMap& map, const ExpiryScan& scan,
-                                   const MachineState& state, const KeySet& absent,
-                                   ExpiredKeys& found) {
-  const char prefix = part == 0 ? kExpiryPrefix : kNumberedExpiryPrefix;
+inline Lookup scan_index_part(std::size_t part, const OrderedMap& map, const ExpiryScan& scan,
+                              const MachineState& state, const KeySet& absent, ExpiredKeys& found) {
+  const char prefix = part == 0 ? kExpiryPrefix : kExpiryWithDatabasePrefix;
   const std::size_t keys_before = found.keys.size();
   std::size_t dead_rows = 0;
   std::size_t size_bytes = 0;
-  found.end[part] = expiry_position(scan.until_ms + 1);
+  found.end[part] = expiry_index_position(scan.until_ms + 1);
   const auto end_at = [&](std::string_view row) {
     found.next_expiry_ms =
-        std::min(found.next_expiry_ms, std::max<std::uint64_t>(expiry_of(row), 1));
-    if (expiry_of(row) <= scan.until_ms) found.end[part] = row.substr(1);
+        std::min(found.next_expiry_ms, std::max<std::uint64_t>(parse_expiry_time_ms(row), 1));
+    if (parse_expiry_time_ms(row) <= scan.until_ms) found.end[part] = row.substr(1);
     return false;
   };
   const auto visit = [&](std::string_view row, std::string_view, std::string&) {
-    if (row.size() < kExpiryKeyHeadBytes) return true;
-    const std::string value_row = value_key_of(row);
-    const std::optional<ValueKeyParts> place = parse_value_key(value_row);
+    if (row.size() < kExpiryKeyHeaderBytes) return true;
+    const std::string value_row = value_row_key_of(row);
+    const std::optional<ValueRowKeyParts> place = parse_value_row_key(value_row);
     if (!place) return true;
-    const auto database = state.databases.database_of(place->number);
-    if (!database || state.imports(*database) ||
-        absent.has(unit_of(*database, static_cast<Slot>(place->position >> 48))))
+    const auto database = state.databases.find_by_storage_number(place->database_number);
+    if (!database || state.is_importing_database(*database) ||
+        absent.contains(key_unit_of(*database, static_cast<Slot>(place->slot_and_hash >> 48))))
       return ++dead_rows <= kMaxSkippedRows || end_at(row);
     const std::size_t keys = found.keys.size() - keys_before;
-    if (expiry_of(row) > scan.until_ms || keys == scan.max_keys ||
-        size_bytes >= ExpiryScan::kMaxBytes)
+    if (parse_expiry_time_ms(row) > scan.until_ms || keys == scan.max_keys ||
+        size_bytes >= ExpiryScan::kMaxKeyBytesPerPart)
       return end_at(row);
     if (keys == 0) found.begin[part] = row.substr(1);
     size_bytes += place->key.size();
     found.keys.emplace_back(place->key);
-    found.numbers.push_back(place->number);
+    found.database_numbers.push_back(place->database_number);
     return true;
   };
-  const Lookup lookup = map.scan_bounded(
+  const Lookup lookup = map.scan_with_tombstone_limit(
       prefix + scan.from[part], std::string(1, static_cast<char>(prefix + 1)), visit, end_at);
   if (found.keys.size() == keys_before) found.begin[part] = found.end[part];
   return lookup;
@@ -233,18 +233,18 @@ inline Lookup find_expired_in_part(std::size_t part, const OrderedMap& map, cons
 
 }  // namespace expiry_detail
 
-[[nodiscard]] inline ExpiredKeys expired_keys(const OrderedMap& map, const ExpiryScan& scan) {
+[[nodiscard]] inline ExpiredKeys find_expired_keys(const OrderedMap& map, const ExpiryScan& scan) {
   ExpiredKeys found;
-  found.next_expiry_ms = Keyspace::kNever;
+  found.next_expiry_ms = Keyspace::kNeverExpires;
   std::string storage;
   MachineState state;
-  Lookup lookup = read_data_state(map, storage, state);
+  Lookup lookup = read_machine_state(map, storage, state);
   if (lookup == Lookup::kAbsent) lookup = Lookup::kFound;
   Ownership ownership;
   if (!read_ownership(map, ownership)) lookup = Lookup::kFailed;
   for (std::size_t part = 0; part < scan.from.size(); ++part) {
     if (lookup == Lookup::kFound) {
-      lookup = expiry_detail::find_expired_in_part(part, map, scan, state, ownership.absent, found);
+      lookup = expiry_detail::scan_index_part(part, map, scan, state, ownership.absent, found);
     }
   }
   if (lookup != Lookup::kFound) found.next_expiry_ms = 0;
@@ -254,16 +254,16 @@ inline Lookup find_expired_in_part(std::size_t part, const OrderedMap& map, cons
 // Returns an operation that removes one batch of the expired keys in `found`. `entry` is the
 // batch's index. `numbers` is a buffer that receives the keys' database numbers. The operation's
 // arguments point into `found` and `numbers`.
-[[nodiscard]] inline Operation removal_operation(const ExpiredKeys& found,
-                                                 std::vector<std::string>& numbers,
-                                                 std::size_t entry = 0) {
+[[nodiscard]] inline Operation make_removal_operation(const ExpiredKeys& found,
+                                                      std::vector<std::string>& numbers,
+                                                      std::size_t entry = 0) {
   Operation operation;
   operation.type = OperationType::kRemoveExpired;
   numbers.clear();
   numbers.reserve(ExpiryScan::kKeysPerLogEntry);
   const std::size_t end = std::min(found.keys.size(), (entry + 1) * ExpiryScan::kKeysPerLogEntry);
   for (std::size_t i = entry * ExpiryScan::kKeysPerLogEntry; i < end; ++i) {
-    operation.arguments.push_back(numbers.emplace_back(std::to_string(found.numbers[i])));
+    operation.arguments.push_back(numbers.emplace_back(std::to_string(found.database_numbers[i])));
     operation.arguments.push_back(found.keys[i]);
   }
   return operation;

@@ -45,7 +45,7 @@ struct FoundFunction {
   std::string name;  // the function's name, spelled as its library registered it
   std::string sha1;  // SHA-1 of the code of the function's library
   std::uint32_t flags = 0;
-  [[nodiscard]] bool is_read_only() const { return (flags & script::kNoWrites) != 0; }
+  [[nodiscard]] bool is_read_only() const { return (flags & script::kNoWritesFlag) != 0; }
 };
 
 // Looks up a function by name in all libraries. Ignores case, as Redis does.
@@ -62,27 +62,27 @@ class LibraryListReader {
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }
 
   // Reads a varint. On failure, marks the input as damaged and returns 0.
-  [[nodiscard]] std::uint64_t number() {
+  [[nodiscard]] std::uint64_t read_varint() {
     const auto taken = backup::take_varint(unread_bytes_);
-    if (!taken) fail();
+    if (!taken) mark_damaged();
     return taken.value_or(0);
   }
   // Reads a length-prefixed string.
-  [[nodiscard]] std::string_view text() {
-    const std::uint64_t size = number();
-    if (size > unread_bytes_.size()) fail();
+  [[nodiscard]] std::string_view read_string() {
+    const std::uint64_t size = read_varint();
+    if (size > unread_bytes_.size()) mark_damaged();
     const std::string_view taken = unread_bytes_.substr(0, size);
     unread_bytes_.remove_prefix(taken.size());
     return taken;
   }
   // Reads a function's optional description.
-  [[nodiscard]] std::optional<std::string_view> description() {
-    return number() != 0 ? std::optional(text()) : std::nullopt;
+  [[nodiscard]] std::optional<std::string_view> read_description() {
+    return read_varint() != 0 ? std::optional(read_string()) : std::nullopt;
   }
 
  private:
   // Marks the input as damaged, and discards its unread bytes.
-  void fail() {
+  void mark_damaged() {
     is_damaged_ = true;
     unread_bytes_ = {};
   }
@@ -90,25 +90,27 @@ class LibraryListReader {
   bool is_damaged_ = false;
 };
 
-inline void append_text(std::string_view text, std::string& out) {
+inline void append_length_prefixed(std::string_view text, std::string& out) {
   backup::append_varint(text.size(), out);
   out += text;
 }
 
 inline void append_library(const FunctionLibrary& library, std::string& out) {
-  append_text(library.name, out);
-  append_text(library.sha1, out);
+  append_length_prefixed(library.name, out);
+  append_length_prefixed(library.sha1, out);
   backup::append_varint(library.functions.size(), out);
   for (const script::LibraryFunction& function : library.functions) {
-    append_text(function.name, out);
+    append_length_prefixed(function.name, out);
     backup::append_varint(function.flags, out);
     backup::append_varint(function.description ? 1 : 0, out);
-    if (function.description) append_text(*function.description, out);
+    if (function.description) append_length_prefixed(*function.description, out);
   }
 }
 
 // Returns the key of the row that stores the library code with this SHA-1.
-inline std::string code_key(std::string_view sha1) { return kFunctionPrefix + std::string(sha1); }
+inline std::string library_code_key(std::string_view sha1) {
+  return kFunctionPrefix + std::string(sha1);
+}
 inline constexpr std::string_view kLibraryListKey{"\x61", 1};
 
 }  // namespace function_store_detail
@@ -123,13 +125,13 @@ inline constexpr std::string_view kLibraryListKey{"\x61", 1};
   function_store_detail::LibraryListReader list(row);
   while (!list.is_at_end()) {
     FunctionLibrary& library = libraries.emplace_back();
-    library.name = list.text();
-    library.sha1 = list.text();
-    for (std::uint64_t count = list.number(); count > 0 && !list.is_damaged(); --count) {
+    library.name = list.read_string();
+    library.sha1 = list.read_string();
+    for (std::uint64_t count = list.read_varint(); count > 0 && !list.is_damaged(); --count) {
       script::LibraryFunction& function = library.functions.emplace_back();
-      function.name = list.text();
-      function.flags = static_cast<std::uint32_t>(list.number());
-      function.description = list.description();
+      function.name = list.read_string();
+      function.flags = static_cast<std::uint32_t>(list.read_varint());
+      function.description = list.read_description();
     }
   }
   return list.is_damaged() ? Lookup::kFailed : Lookup::kFound;
@@ -137,7 +139,7 @@ inline constexpr std::string_view kLibraryListKey{"\x61", 1};
 
 [[nodiscard]] inline Lookup read_library_code(const OrderedMap& map, std::string_view sha1,
                                               std::string& code) {
-  return map.get(function_store_detail::code_key(sha1), code);
+  return map.get(function_store_detail::library_code_key(sha1), code);
 }
 
 // Looks up a function by name. Every FCALL does this, so the list of libraries is searched in its
@@ -148,12 +150,12 @@ inline Lookup find_function(const OrderedMap& map, std::string_view name, FoundF
   if (lookup != Lookup::kFound) return lookup;
   function_store_detail::LibraryListReader list(row);
   while (!list.is_at_end()) {
-    (void)list.text();
-    const std::string_view sha1 = list.text();
-    for (std::uint64_t count = list.number(); count > 0 && !list.is_damaged(); --count) {
-      const std::string_view function = list.text();
-      const auto flags = static_cast<std::uint32_t>(list.number());
-      (void)list.description();
+    (void)list.read_string();
+    const std::string_view sha1 = list.read_string();
+    for (std::uint64_t count = list.read_varint(); count > 0 && !list.is_damaged(); --count) {
+      const std::string_view function = list.read_string();
+      const auto flags = static_cast<std::uint32_t>(list.read_varint());
+      (void)list.read_description();
       if (!equals_ignoring_case(function, name)) continue;
       found = {std::string(function), std::string(sha1), flags};
       return Lookup::kFound;
@@ -183,27 +185,27 @@ class FunctionStore {
     return names;
   }
   // Returns whether the source code of some library has this SHA-1.
-  [[nodiscard]] bool has_code(std::string_view sha1) const {
+  [[nodiscard]] bool has_library_with_sha1(std::string_view sha1) const {
     return std::ranges::find(libraries_, sha1, &FunctionLibrary::sha1) != libraries_.end();
   }
   // Adds a library. Its name and the names of its functions must not be in use.
-  void add(FunctionLibrary library, std::string_view code) {
-    std::erase(unused_sha1s_, library.sha1);
+  void add_library(FunctionLibrary library, std::string_view code) {
+    std::erase(obsolete_code_sha1s_, library.sha1);
     added_code_.emplace_back(library.sha1, code);
     const auto next =
         std::ranges::upper_bound(libraries_, library.name, {}, &FunctionLibrary::name);
     libraries_.insert(next, std::move(library));
   }
   // Removes a library. Returns whether it existed.
-  bool erase(std::string_view library) {
+  bool erase_library(std::string_view library) {
     const auto found = std::ranges::find(libraries_, library, &FunctionLibrary::name);
     if (found == libraries_.end()) return false;
-    unused_sha1s_.push_back(found->sha1);
+    obsolete_code_sha1s_.push_back(found->sha1);
     libraries_.erase(found);
     return true;
   }
   void erase_all() {
-    while (!libraries_.empty()) (void)erase(std::string(libraries_.back().name));
+    while (!libraries_.empty()) (void)erase_library(std::string(libraries_.back().name));
   }
   // Writes the changes. Returns false if there are too many functions; then nothing was written.
   [[nodiscard]] bool save();
@@ -215,7 +217,7 @@ class FunctionStore {
   Batch& batch_;
   bool has_read_failed_ = false;
   std::vector<FunctionLibrary> libraries_;
-  std::vector<std::string> unused_sha1s_;  // SHA-1s of code that is not needed any more
+  std::vector<std::string> obsolete_code_sha1s_;  // SHA-1s of code that is not needed any more
   std::vector<std::pair<std::string, std::string>>
       added_code_;  // SHA-1 and code of each new library
 };
@@ -226,9 +228,10 @@ inline bool FunctionStore::save() {
     function_store_detail::append_library(library, list);
   }
   if (list.size() > kMaxLibraryListBytes) return false;
-  for (const std::string& sha1 : unused_sha1s_) batch_.erase(function_store_detail::code_key(sha1));
+  for (const std::string& sha1 : obsolete_code_sha1s_)
+    batch_.erase(function_store_detail::library_code_key(sha1));
   for (const auto& [sha1, code] : added_code_)
-    batch_.put(function_store_detail::code_key(sha1), code);
+    batch_.put(function_store_detail::library_code_key(sha1), code);
   if (list.empty()) {
     batch_.erase(function_store_detail::kLibraryListKey);
   } else {

@@ -3,14 +3,14 @@
 // does. It also collects the messages that scripts publish.
 //
 //   SET k v EX 10 ──> Keyspace::put() ──> KeyEvents: "set" k, "expire" k
-//   take() ──> visit_notifications() ──> __keyspace@0__:k  "set"
+//   take_all() ──> visit_notifications() ──> __keyspace@0__:k  "set"
 //                                        __keyevent@0__:set  "k"
 //
 // Each node reports what it applies to its own subscribers. So the message of a script reaches the
 // subscribers of all nodes, and no node sends it to another one.
 //
 // Cost:    none while notify-keyspace-events is empty, except for one comparison for each change.
-// Threads: the thread that applies entries. set_classes() may be called on any thread.
+// Threads: the thread that applies entries. set_enabled_classes() may be called on any thread.
 #ifndef SESHAT_KV_KEY_EVENTS_HPP
 #define SESHAT_KV_KEY_EVENTS_HPP
 
@@ -43,7 +43,7 @@ struct KeyEvent {
   std::string key;
   std::uint32_t database = 0;  // the index that clients pass to SELECT
   Kind kind = Kind::kChange;
-  MessageId after = {};  // the pub/sub message that must be delivered before this event
+  MessageId preceding_message = {};  // the pub/sub message that must be delivered before this event
 
   friend bool operator==(const KeyEvent&, const KeyEvent&) = default;
 };
@@ -66,8 +66,8 @@ struct EventNames {
 };
 
 // Returns the event names of a command that removes elements from a collection.
-constexpr EventNames removes_elements(std::string_view name, KeyEventClass event_class,
-                                      std::string_view write_event) {
+constexpr EventNames element_removal_events(std::string_view name, KeyEventClass event_class,
+                                            std::string_view write_event) {
   return {name, event_class, write_event, {}, "del", {}, {}, true};
 }
 
@@ -77,14 +77,14 @@ inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
     {"append", kStringEvents, "append"},
     {"bitfield", kStringEvents, "setbit"},
     {"bitop", kStringEvents, "set"},
-    removes_elements("blmove", kListEvents, {}),
-    removes_elements("blmpop", kListEvents, {}),
-    removes_elements("blpop", kListEvents, "lpop"),
-    removes_elements("brpop", kListEvents, "rpop"),
-    removes_elements("brpoplpush", kListEvents, {}),
-    removes_elements("bzmpop", kSortedSetEvents, {}),
-    removes_elements("bzpopmax", kSortedSetEvents, "zpopmax"),
-    removes_elements("bzpopmin", kSortedSetEvents, "zpopmin"),
+    element_removal_events("blmove", kListEvents, {}),
+    element_removal_events("blmpop", kListEvents, {}),
+    element_removal_events("blpop", kListEvents, "lpop"),
+    element_removal_events("brpop", kListEvents, "rpop"),
+    element_removal_events("brpoplpush", kListEvents, {}),
+    element_removal_events("bzmpop", kSortedSetEvents, {}),
+    element_removal_events("bzpopmax", kSortedSetEvents, "zpopmax"),
+    element_removal_events("bzpopmin", kSortedSetEvents, "zpopmin"),
     {"copy", kGenericEvents, "copy_to"},
     {"decr", kStringEvents, "incrby"},
     {"decrby", kStringEvents, "incrby"},
@@ -96,32 +96,32 @@ inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
     {"geosearchstore", kSortedSetEvents, "geosearchstore"},
     {"getex", kGenericEvents, {}, "expire", "del", "persist"},
     {"getset", kStringEvents, "set"},
-    removes_elements("hdel", kHashEvents, "hdel"),
-    removes_elements("hexpire", kHashEvents, {}),
-    removes_elements("hexpireat", kHashEvents, {}),
-    removes_elements("hgetdel", kHashEvents, {}),
-    removes_elements("hgetex", kHashEvents, {}),
+    element_removal_events("hdel", kHashEvents, "hdel"),
+    element_removal_events("hexpire", kHashEvents, {}),
+    element_removal_events("hexpireat", kHashEvents, {}),
+    element_removal_events("hgetdel", kHashEvents, {}),
+    element_removal_events("hgetex", kHashEvents, {}),
     {"hincrby", kHashEvents, "hincrby"},
     {"hincrbyfloat", kHashEvents, "hincrbyfloat"},
     {"hmset", kHashEvents, "hset"},
-    removes_elements("hpersist", kHashEvents, {}),
-    removes_elements("hpexpire", kHashEvents, {}),
-    removes_elements("hpexpireat", kHashEvents, {}),
+    element_removal_events("hpersist", kHashEvents, {}),
+    element_removal_events("hpexpire", kHashEvents, {}),
+    element_removal_events("hpexpireat", kHashEvents, {}),
     {"hset", kHashEvents, "hset"},
-    removes_elements("hsetex", kHashEvents, {}),
+    element_removal_events("hsetex", kHashEvents, {}),
     {"hsetnx", kHashEvents, "hset"},
     {"incr", kStringEvents, "incrby"},
     {"incrby", kStringEvents, "incrby"},
     {"incrbyfloat", kStringEvents, "incrbyfloat"},
     {"linsert", kListEvents, "linsert"},
-    removes_elements("lmove", kListEvents, {}),
-    removes_elements("lmpop", kListEvents, {}),
-    removes_elements("lpop", kListEvents, "lpop"),
+    element_removal_events("lmove", kListEvents, {}),
+    element_removal_events("lmpop", kListEvents, {}),
+    element_removal_events("lpop", kListEvents, "lpop"),
     {"lpush", kListEvents, "lpush"},
     {"lpushx", kListEvents, "lpush"},
-    removes_elements("lrem", kListEvents, "lrem"),
+    element_removal_events("lrem", kListEvents, "lrem"),
     {"lset", kListEvents, "lset"},
-    removes_elements("ltrim", kListEvents, "ltrim"),
+    element_removal_events("ltrim", kListEvents, "ltrim"),
     {"move", kGenericEvents, "move_to", {}, "move_from"},
     {"mset", kStringEvents, "set"},
     {"msetex", kStringEvents, "set", "expire"},
@@ -136,8 +136,8 @@ inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
     {"rename", kGenericEvents, "rename_to", {}, "rename_from"},
     {"renamenx", kGenericEvents, "rename_to", {}, "rename_from"},
     {"restore", kGenericEvents, "restore"},
-    removes_elements("rpop", kListEvents, "rpop"),
-    removes_elements("rpoplpush", kListEvents, {}),
+    element_removal_events("rpop", kListEvents, "rpop"),
+    element_removal_events("rpoplpush", kListEvents, {}),
     {"rpush", kListEvents, "rpush"},
     {"rpushx", kListEvents, "rpush"},
     {"sadd", kSetEvents, "sadd"},
@@ -149,10 +149,10 @@ inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
     {"setnx", kStringEvents, "set"},
     {"setrange", kStringEvents, "setrange"},
     {"sinterstore", kSetEvents, "sinterstore"},
-    removes_elements("smove", kSetEvents, {}),
+    element_removal_events("smove", kSetEvents, {}),
     {"sort", kListEvents, "sortstore"},
-    removes_elements("spop", kSetEvents, "spop"),
-    removes_elements("srem", kSetEvents, "srem"),
+    element_removal_events("spop", kSetEvents, "spop"),
+    element_removal_events("srem", kSetEvents, "srem"),
     {"sunionstore", kSetEvents, "sunionstore"},
     {"xack", kStreamEvents, {}},
     {"xackdel", kStreamEvents, {}},
@@ -169,14 +169,14 @@ inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
     {"zdiffstore", kSortedSetEvents, "zdiffstore"},
     {"zincrby", kSortedSetEvents, "zincr"},
     {"zinterstore", kSortedSetEvents, "zinterstore"},
-    removes_elements("zmpop", kSortedSetEvents, {}),
-    removes_elements("zpopmax", kSortedSetEvents, "zpopmax"),
-    removes_elements("zpopmin", kSortedSetEvents, "zpopmin"),
+    element_removal_events("zmpop", kSortedSetEvents, {}),
+    element_removal_events("zpopmax", kSortedSetEvents, "zpopmax"),
+    element_removal_events("zpopmin", kSortedSetEvents, "zpopmin"),
     {"zrangestore", kSortedSetEvents, "zrangestore"},
-    removes_elements("zrem", kSortedSetEvents, "zrem"),
-    removes_elements("zremrangebylex", kSortedSetEvents, "zremrangebylex"),
-    removes_elements("zremrangebyrank", kSortedSetEvents, "zremrangebyrank"),
-    removes_elements("zremrangebyscore", kSortedSetEvents, "zremrangebyscore"),
+    element_removal_events("zrem", kSortedSetEvents, "zrem"),
+    element_removal_events("zremrangebylex", kSortedSetEvents, "zremrangebylex"),
+    element_removal_events("zremrangebyrank", kSortedSetEvents, "zremrangebyrank"),
+    element_removal_events("zremrangebyscore", kSortedSetEvents, "zremrangebyscore"),
     {"zunionstore", kSortedSetEvents, "zunionstore"},
     {{}, kGenericEvents, {}},
 });
@@ -186,8 +186,8 @@ inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
 // Collects the keyspace notifications of log entries, and the messages that their scripts publish.
 class KeyEvents {
  public:
-  void set_classes(KeyEventClasses classes) { enabled_classes_ = classes; }
-  [[nodiscard]] KeyEventClasses classes() const { return enabled_classes_; }
+  void set_enabled_classes(KeyEventClasses classes) { enabled_classes_ = classes; }
+  [[nodiscard]] KeyEventClasses enabled_classes() const { return enabled_classes_; }
 
   // Returns whether the table kEventNamesByCommand lists the keyspace events of this command.
   [[nodiscard]] static bool has_event_names(std::string_view command) {
@@ -201,9 +201,9 @@ class KeyEvents {
     drop_events_from(index);
     entry_index_ = index;
     preceding_message_ = after;
-    has_published_ = false;
+    has_published_message_ = false;
     are_notifications_on_ = (enabled_classes_ & (kKeyspaceEvents | kKeyeventEvents)) != 0;
-    if (are_notifications_on_) event_names_ = source_event_names_ = {};
+    if (are_notifications_on_) event_names_ = source_key_event_names_ = {};
   }
   // Returns whether keyspace notifications are on for this entry, so that changes must be reported.
   [[nodiscard]] bool are_notifications_on() const { return are_notifications_on_; }
@@ -221,12 +221,13 @@ class KeyEvents {
   }
   // How a write affects a key's expiry time: the key has none, keeps its old one, or gets a new
   // one.
-  enum class Expiry : std::uint8_t { kNever, kSameTime, kNewTime };
+  enum class ExpiryChange : std::uint8_t { kNoExpiry, kSameTime, kNewTime };
   // Records the events for a write to `key`. `is_new` means that the key did not exist before.
-  void on_key_written(std::uint32_t database, std::string_view key, bool is_new, Expiry expiry);
+  void on_key_written(std::uint32_t database, std::string_view key, bool is_new,
+                      ExpiryChange expiry);
   void on_key_removed(std::uint32_t database, std::string_view key);
   // Records the "expired" event for `key`.
-  void expired(std::uint32_t database, std::string_view key) {
+  void on_key_expired(std::uint32_t database, std::string_view key) {
     add(kExpiredEvents, "expired", database, key);
   }
   // Records one keyspace event if its class is enabled in notify-keyspace-events. Use this function
@@ -242,15 +243,15 @@ class KeyEvents {
     const auto kind = is_sharded ? KeyEvent::Kind::kShardMessage : KeyEvent::Kind::kMessage;
     events_.push_back(
         {entry_index_, std::string(channel), std::string(text), 0, kind, preceding_message_});
-    has_published_ = true;
+    has_published_message_ = true;
   }
   // Returns whether the current log entry has published a message.
-  [[nodiscard]] bool has_published() const { return has_published_; }
+  [[nodiscard]] bool has_published_message() const { return has_published_message_; }
 
   // ---- When the changes are visible
   [[nodiscard]] bool empty() const { return events_.empty(); }
   // Removes and returns the collected keyspace events.
-  [[nodiscard]] std::vector<KeyEvent> take() { return std::exchange(events_, {}); }
+  [[nodiscard]] std::vector<KeyEvent> take_all() { return std::exchange(events_, {}); }
 
  private:
   using EventNames = key_event_detail::EventNames;
@@ -271,12 +272,13 @@ class KeyEvents {
   // The Pub/Sub message that subscribers must get before the current entry's messages.
   MessageId preceding_message_;
   // Whether a script in the current log entry has published a Pub/Sub message.
-  bool has_published_ = false;
+  bool has_published_message_ = false;
   // The event names of the running command
   EventNames event_names_{};
   std::string
       unlisted_command_name_;  // the command's name in lower case, if kEventNamesByCommand does not list it
-  EventNames source_event_names_{};  // event names for the source key of LMOVE, SMOVE and the like
+  EventNames
+      source_key_event_names_{};  // event names for the source key of LMOVE, SMOVE and the like
   std::string_view source_key_;
   std::vector<KeyEvent> events_;
 };
@@ -299,7 +301,7 @@ void visit_notifications(const KeyEvent& event, KeyEventClasses classes, Visit v
 inline void KeyEvents::begin_command(std::span<const std::string_view> args) {
   if (!are_notifications_on_) return;
   event_names_ = event_names_of(args[0]);
-  source_event_names_ = {};
+  source_key_event_names_ = {};
   if (event_names_.command.empty()) {
     unlisted_command_name_ = args[0];
     for (char& c : unlisted_command_name_) c = to_lower(c);
@@ -335,7 +337,7 @@ inline bool has_incr_option(std::span<const std::string_view> args) {
 
 // Returns whether the command that causes `event` removes the old value before it writes the new
 // one. Redis then also sends the event "new".
-inline bool replaces_key(std::string_view event) {
+inline bool is_key_replacing_event(std::string_view event) {
   return event == "copy_to" || event == "rename_to" || event == "restore";
 }
 
@@ -343,9 +345,9 @@ inline std::string_view xgroup_event_name(std::string_view subcommand) {
   static constexpr auto kXgroupEvents =
       std::to_array<std::string_view>({"xgroup-create", "xgroup-setid", "xgroup-destroy",
                                        "xgroup-createconsumer", "xgroup-delconsumer"});
-  constexpr std::size_t kPrefix = std::string_view("xgroup-").size();
+  constexpr std::size_t kPrefixLength = std::string_view("xgroup-").size();
   for (const std::string_view name : kXgroupEvents) {
-    if (equals_ignoring_case(name.substr(kPrefix), subcommand)) return name;
+    if (equals_ignoring_case(name.substr(kPrefixLength), subcommand)) return name;
   }
   return {};
 }
@@ -359,8 +361,8 @@ inline void KeyEvents::set_element_move_events(Args args, std::string_view taken
   if (args[1] == args[2]) {
     event_names_.second_event = taken;
   } else {
-    source_event_names_ = event_names_;
-    source_event_names_.write_event = taken;
+    source_key_event_names_ = event_names_;
+    source_key_event_names_.write_event = taken;
     source_key_ = args[1];
   }
 }
@@ -393,23 +395,23 @@ inline void KeyEvents::set_names_from_arguments(Args args) {
 // ---- Events -------------------------------------------------------------------------------------
 
 inline void KeyEvents::on_key_written(std::uint32_t database, std::string_view key, bool is_new,
-                                      Expiry expiry) {
-  const bool is_source = !source_event_names_.command.empty() && key == source_key_;
-  const EventNames& names = is_source ? source_event_names_ : event_names_;
-  if (is_new || key_event_detail::replaces_key(names.write_event)) {
+                                      ExpiryChange expiry) {
+  const bool is_source = !source_key_event_names_.command.empty() && key == source_key_;
+  const EventNames& names = is_source ? source_key_event_names_ : event_names_;
+  if (is_new || key_event_detail::is_key_replacing_event(names.write_event)) {
     add(kNewKeyEvents, "new", database, key);
   }
   add(names.event_class, names.write_event, database, key);
   add(names.event_class, names.second_event, database, key);
-  if (expiry == Expiry::kNewTime) add(kGenericEvents, names.expire_event, database, key);
-  if (expiry == Expiry::kNever) add(kGenericEvents, names.persist_event, database, key);
+  if (expiry == ExpiryChange::kNewTime) add(kGenericEvents, names.expire_event, database, key);
+  if (expiry == ExpiryChange::kNoExpiry) add(kGenericEvents, names.persist_event, database, key);
 }
 
 // Records the events for the removal of `key`. Our MOVE writes the new key first, but Redis reports
 // "move_from" before "move_to", so these two events are swapped.
 inline void KeyEvents::on_key_removed(std::uint32_t database, std::string_view key) {
-  const bool is_source = !source_event_names_.command.empty() && key == source_key_;
-  const EventNames& names = is_source ? source_event_names_ : event_names_;
+  const bool is_source = !source_key_event_names_.command.empty() && key == source_key_;
+  const EventNames& names = is_source ? source_key_event_names_ : event_names_;
   if (names.removes_elements) {
     add(names.event_class, names.write_event, database, key);
     add(names.event_class, names.second_event, database, key);

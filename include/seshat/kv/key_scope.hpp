@@ -23,7 +23,7 @@
 
 namespace seshat::key_scope {
 
-inline constexpr std::string_view kCrossSlot =
+inline constexpr std::string_view kCrossSlotError =
     "CROSSSLOT Keys in request don't hash to the same slot. Give them the same hash tag, as in "
     "{user7}:name and {user7}:cart, or use another database than 0, in which any keys can be used "
     "together";
@@ -32,7 +32,7 @@ inline constexpr std::string_view kUndeclaredSlotError =
     "Use "
     "the same hash tag for all of them, or another database than 0";
 // The error for a request that uses two databases in a cluster with several shards.
-inline constexpr std::string_view kTwoDatabases =
+inline constexpr std::string_view kCrossDatabaseError =
     "ERR a command, transaction or script can use only one database, because this cluster has many "
     "shards";
 inline constexpr std::string_view kMultiShardCommandError =
@@ -42,7 +42,7 @@ inline constexpr std::string_view kSortPatternsError =
     "shards; use another database";
 
 // Returns whether all keys of the request hash to `slot`.
-[[nodiscard]] inline bool is_in_slot(const Command& command, Args args, Slot slot) {
+[[nodiscard]] inline bool are_keys_in_slot(const Command& command, Args args, Slot slot) {
   bool all_in_slot = true;
   for_each_key(command, args,
                [&](std::string_view key) { all_in_slot = all_in_slot && slot_of(key) == slot; });
@@ -50,8 +50,8 @@ inline constexpr std::string_view kSortPatternsError =
 }
 
 // Returns whether the command can be split, so that each shard executes it for its own keys.
-[[nodiscard]] inline bool is_divisible(const Command& command) {
-  return command.reach == Reach::kEachKey || command.kind == CommandKind::kWatch;
+[[nodiscard]] inline bool can_split_by_shard(const Command& command) {
+  return command.access_scope == AccessScope::kEachKey || command.kind == CommandKind::kWatch;
 }
 
 [[nodiscard]] inline bool has_db_option(Args args) {
@@ -60,7 +60,7 @@ inline constexpr std::string_view kSortPatternsError =
 }
 
 // Returns whether SORT has a BY or GET pattern, which makes it look up other keys.
-[[nodiscard]] inline bool has_patterns(Args args) {
+[[nodiscard]] inline bool has_sort_patterns(Args args) {
   for (std::size_t i = 2; i + 1 < args.size(); ++i) {
     const bool looks_up =
         equals_ignoring_case(args[i], "by") || equals_ignoring_case(args[i], "get");
@@ -71,23 +71,23 @@ inline constexpr std::string_view kSortPatternsError =
 
 // Returns the error text if the command needs data outside one shard, or "" if it does not. The
 // keys that the command names are not checked here.
-[[nodiscard]] inline std::string_view shard_scope_error(const Command& command, Args args,
+[[nodiscard]] inline std::string_view cross_shard_error(const Command& command, Args args,
                                                         bool is_single_shard) {
-  switch (command.reach) {
-    case Reach::kKeys:
-    case Reach::kEachKey:
-    case Reach::kSlot:
+  switch (command.access_scope) {
+    case AccessScope::kKeys:
+    case AccessScope::kEachKey:
+    case AccessScope::kSlot:
       break;
-    case Reach::kPatterns:
-      return !is_single_shard && has_patterns(args) ? kSortPatternsError : "";
-    case Reach::kDatabase:
-    case Reach::kCode:
+    case AccessScope::kPatterns:
+      return !is_single_shard && has_sort_patterns(args) ? kSortPatternsError : "";
+    case AccessScope::kDatabase:
+    case AccessScope::kStoredScripts:
       return is_single_shard ? "" : kMultiShardCommandError;
-    case Reach::kTwoDatabases:
-      return kTwoDatabases;
-    case Reach::kDatabaseOption:
-      return has_db_option(args) ? kTwoDatabases : "";
-    case Reach::kEverything:
+    case AccessScope::kTwoDatabases:
+      return kCrossDatabaseError;
+    case AccessScope::kDatabaseOption:
+      return has_db_option(args) ? kCrossDatabaseError : "";
+    case AccessScope::kEverything:
       return kMultiShardCommandError;
   }
   return {};
@@ -98,10 +98,11 @@ inline constexpr std::string_view kSortPatternsError =
                                                          Args args) {
   using Kind = KeyScope::Kind;
   if (scope.kind == Kind::kAll || !command.accesses_keys()) return {};
-  const std::string_view why = shard_scope_error(command, args, scope.kind == Kind::kDatabase);
+  const std::string_view why = cross_shard_error(command, args, scope.kind == Kind::kDatabase);
   if (!why.empty() || scope.kind == Kind::kDatabase) return why;
-  return scope.kind == Kind::kSlot && is_in_slot(command, args, scope.slot) ? ""
-                                                                            : kUndeclaredSlotError;
+  return scope.kind == Kind::kSlot && are_keys_in_slot(command, args, scope.slot)
+             ? ""
+             : kUndeclaredSlotError;
 }
 
 }  // namespace seshat::key_scope

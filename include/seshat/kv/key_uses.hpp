@@ -2,7 +2,7 @@
 // seshat/kv/key_uses.hpp - when this node last saw a key used, for OBJECT IDLETIME.
 //
 //   reads, log entries ──> record_access(key) ──> a table of times: the hash of the key gives the place
-//   OBJECT IDLETIME    ──> idle_s(key)
+//   OBJECT IDLETIME    ──> idle_seconds(key)
 //
 // Most nodes never need this, so a node records nothing until its first OBJECT IDLETIME. Keys with
 // the same place share a time, so the result may be less than the idle time of a key, but never
@@ -28,10 +28,10 @@
 namespace seshat {
 
 // Approximate last access times of keys, for OBJECT IDLETIME.
-class KeyUses {
+class KeyAccessTimes {
  public:
   // Sets the current time, from a monotonic clock. The owner calls this at least once a second.
-  void set_now(std::uint64_t now_ms) {
+  void set_current_time(std::uint64_t now_ms) {
     now_s_.store(static_cast<std::uint32_t>(now_ms / 1000), std::memory_order_relaxed);
   }
   [[nodiscard]] bool is_recording() const { return is_recording_.load(std::memory_order_acquire); }
@@ -39,7 +39,7 @@ class KeyUses {
   // the internal number of the key's database. Requires is_recording().
   void record_access(std::uint32_t number, std::string_view key) {
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
-    std::atomic<std::uint32_t>& last_s = last_use(number, key);
+    std::atomic<std::uint32_t>& last_s = access_time_bucket(number, key);
     std::uint32_t before_s = last_s.load(std::memory_order_relaxed);
     while (before_s < now_s &&
            !last_s.compare_exchange_weak(before_s, now_s, std::memory_order_relaxed)) {
@@ -48,13 +48,13 @@ class KeyUses {
   // Returns a lower bound for the seconds since `key` was last used. The first call starts the
   // recording. The result is reduced by 2 s, because times are rounded down and the clock may lag
   // by a second.
-  [[nodiscard]] std::uint32_t idle_s(std::uint32_t number, std::string_view key) {
+  [[nodiscard]] std::uint32_t idle_seconds(std::uint32_t number, std::string_view key) {
     std::call_once(start_recording_once_, [this] { start_recording(); });
-    const std::uint32_t last_s =
-        std::max(recording_start_s_, last_use(number, key).load(std::memory_order_relaxed));
+    const std::uint32_t last_s = std::max(
+        recording_start_s_, access_time_bucket(number, key).load(std::memory_order_relaxed));
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
-    constexpr std::uint32_t kMaxErrorSeconds = 2;
-    return now_s > last_s + kMaxErrorSeconds ? now_s - last_s - kMaxErrorSeconds : 0;
+    constexpr std::uint32_t kClockSlackSeconds = 2;
+    return now_s > last_s + kClockSlackSeconds ? now_s - last_s - kClockSlackSeconds : 0;
   }
 
  private:
@@ -64,7 +64,8 @@ class KeyUses {
 
   // Returns the last access time, in seconds, of the hash bucket of `key`. `number` is the internal
   // number of the key's database.
-  [[nodiscard]] std::atomic<std::uint32_t>& last_use(std::uint32_t number, std::string_view key) {
+  [[nodiscard]] std::atomic<std::uint32_t>& access_time_bucket(std::uint32_t number,
+                                                               std::string_view key) {
     return (*last_access_times_)[(fnv1a(key) + number * kSplitmix64Step) % kBuckets];
   }
   void start_recording() {

@@ -49,13 +49,13 @@ namespace seshat {
 // decide alike, whatever they have cached. The entry's first compilation is not charged, because it
 // has a separate limit. Rerunning one of the entry's last few scripts is not charged either,
 // because every replica caches those scripts.
-class CompiledScripts {
+class ScriptCompileTracker {
  public:
   // Records that the log entry runs the script `id`. Returns whether compiling the script counts
   // against the entry's work limit.
-  [[nodiscard]] bool add(std::uint64_t id) {
-    if (std::ranges::find(recent_ids_, id) != recent_ids_.end()) return false;
-    recent_ids_[compilation_count_ % recent_ids_.size()] = id;
+  [[nodiscard]] bool record_script_run(std::uint64_t id) {
+    if (std::ranges::find(recent_script_ids_, id) != recent_script_ids_.end()) return false;
+    recent_script_ids_[compilation_count_ % recent_script_ids_.size()] = id;
     return compilation_count_++ > 0;
   }
 
@@ -64,12 +64,12 @@ class CompiledScripts {
 
  private:
   // A ring buffer with the ids of the scripts that were compiled last.
-  std::array<std::uint64_t, 4> recent_ids_{};
+  std::array<std::uint64_t, 4> recent_script_ids_{};
   std::size_t compilation_count_ = 0;
 };
 
 // The error reply to a client's write while `seshat import --follow` runs.
-inline constexpr std::string_view kImportingReply =
+inline constexpr std::string_view kImportInProgressReply =
     "-READONLY `seshat import --follow` writes to this cluster: end it with `seshat import "
     "--finish`\r\n";
 
@@ -77,7 +77,7 @@ inline constexpr std::string_view kImportingReply =
 class KeyObserver {
  public:
   // Called when a key is accessed, before its value or its pages change.
-  virtual void on_key(std::uint32_t database, std::string_view key) = 0;
+  virtual void on_key_access(std::uint32_t database, std::string_view key) = 0;
   // Called before the key that holds `value` is renamed.
   virtual void on_rename(const StoredValue& value) = 0;
 
@@ -89,20 +89,20 @@ class KeyObserver {
 // expiry index up to date.
 class Keyspace {
  public:
-  static constexpr std::uint64_t kNever = ~std::uint64_t{0};
-  // Copying this many bytes costs as much as writing one byte; see cost_bytes().
+  static constexpr std::uint64_t kNeverExpires = ~std::uint64_t{0};
+  // Copying this many bytes costs as much as writing one byte; see charged_memory_bytes().
   static constexpr std::uint64_t kCopyCostDivisor = 32;
   // Buffers that are reused for every log entry, to avoid allocations.
-  struct Scratch {
+  struct ScratchBuffers {
     std::string key;
-    std::string map_key;
-    std::string record;
+    std::string row_key;
+    std::string encoded_row;
     std::string expiry_key;
     std::string value_buffer;
 
     static constexpr std::size_t kMaxRetainedBytes = 65'536;
     void free_large_buffers() {
-      for (std::string* text : {&key, &map_key, &record, &expiry_key, &value_buffer}) {
+      for (std::string* text : {&key, &row_key, &encoded_row, &expiry_key, &value_buffer}) {
         if (text->capacity() > kMaxRetainedBytes) std::string().swap(*text);
       }
     }
@@ -110,27 +110,27 @@ class Keyspace {
 
   // Creates the view through which the log entry `index` reads and changes keys. `state.time_ms`
   // must already include the entry's timestamp.
-  Keyspace(Batch& batch, MachineState& state, Index index, Scratch& scratch,
+  Keyspace(Batch& batch, MachineState& state, Index index, ScratchBuffers& scratch,
            const Budget& budget = {Budget::kUnlimited})
-      : batch_(batch),
-        rows_(batch_, budget),
+      : unlimited_rows_(batch),
+        rows_(unlimited_rows_, budget),
         state_(state),
-        index_(index),
-        key_(scratch.key),
-        map_key_(scratch.map_key),
-        record_(scratch.record),
-        expiry_key_(scratch.expiry_key),
+        entry_index_(index),
+        loaded_key_(scratch.key),
+        loaded_row_key_(scratch.row_key),
+        loaded_row_(scratch.encoded_row),
+        expiry_key_buffer_(scratch.expiry_key),
         value_buffer_(scratch.value_buffer),
         database_number_(state.databases[0].number) {}
   Keyspace(const Keyspace&) = delete;
   Keyspace& operator=(const Keyspace&) = delete;
 
-  [[nodiscard]] Index index() const { return index_; }
+  [[nodiscard]] Index entry_index() const { return entry_index_; }
   [[nodiscard]] std::uint64_t now_ms() const { return state_.time_ms; }
   [[nodiscard]] ClusterVersion cluster_version() const { return state_.cluster_version; }
   // Charges `bytes` of work to the log entry if the cluster version is at least `version`. Returns
   // false if the entry's work limit is exceeded.
-  [[nodiscard]] bool count_work_since(ClusterVersion version, std::uint64_t bytes) {
+  [[nodiscard]] bool count_work_from_version(ClusterVersion version, std::uint64_t bytes) {
     return cluster_version() < version || rows_.count_work(bytes);
   }
   // Returns the expiry cutoff: keys and fields that expire at this time or earlier are absent.
@@ -152,20 +152,22 @@ class Keyspace {
   }
   [[nodiscard]] bool is_import_batch() const { return is_import_batch_; }
   // Returns whether the selected database is reserved for an import that this entry is not part of.
-  [[nodiscard]] bool is_read_only() const { return state_.imports(database_) && !is_import_batch_; }
+  [[nodiscard]] bool is_locked_by_import() const {
+    return state_.is_importing_database(selected_database_) && !is_import_batch_;
+  }
   // Returns read-only access to the stored rows. Lookups fail once the entry exceeds its budget.
-  [[nodiscard]] const Batch& batch() const { return rows_; }
+  [[nodiscard]] const Batch& read_only_rows() const { return rows_; }
   // Returns the writable rows, such as pages of collections. Access counts against the budget.
-  [[nodiscard]] LimitedBatch& rows() { return rows_; }
+  [[nodiscard]] BudgetedBatch& rows() { return rows_; }
   // Returns whether the entry has exceeded its budget for work or memory. All its changes must then
   // be undone (Outcome::Kind::kTooLarge).
-  [[nodiscard]] bool is_too_large() const { return rows_.is_exceeded(); }
+  [[nodiscard]] bool is_row_budget_exceeded() const { return rows_.is_over_budget(); }
   // Records that a command has exceeded a limit. Its whole transaction or script will be undone.
-  void exceed_budget(Outcome::Limit limit = Outcome::kOutOfMemory) {
+  void mark_limit_exceeded(Outcome::Limit limit = Outcome::kOutOfMemory) {
     if (!exceeded_limit_) exceeded_limit_ = limit;
   }
-  [[nodiscard]] bool has_exceeded_budget() const { return exceeded_limit_.has_value(); }
-  // Returns the first limit that was passed to exceed_budget().
+  [[nodiscard]] bool has_exceeded_limit() const { return exceeded_limit_.has_value(); }
+  // Returns the first limit that was passed to mark_limit_exceeded().
   [[nodiscard]] Outcome::Limit exceeded_limit() const {
     return exceeded_limit_.value_or(Outcome::kOutOfMemory);
   }
@@ -175,19 +177,19 @@ class Keyspace {
   void select(std::uint32_t database);
   // Selects a database by its internal number, which is part of its row keys and changes with each
   // flush. Returns false if no database has this number any more.
-  [[nodiscard]] bool select_number(std::uint32_t number);
-  [[nodiscard]] std::uint32_t database() const { return database_; }
+  [[nodiscard]] bool select_by_number(std::uint32_t number);
+  [[nodiscard]] std::uint32_t selected_database() const { return selected_database_; }
   // Returns the id that identifies the selected database in row keys.
   [[nodiscard]] std::uint32_t database_number() const { return database_number_; }
   // Returns the number of keys in the selected database.
   [[nodiscard]] std::uint64_t key_count() const {
-    return database_state_of(state_, database_).key_count;
+    return database_state_of(state_, selected_database_).key_count;
   }
   // flush() empties the selected database, and flush_all() all databases. Both take constant time.
   void flush();
   void flush_all();
   // Exchanges the keys of two databases, in constant time.
-  void swap(std::uint32_t first, std::uint32_t second);
+  void swap_databases(std::uint32_t first, std::uint32_t second);
 
   // ---- Keys of the selected database
   // Returns the value of `key`, or null if the key is absent or has expired. The result is valid
@@ -204,8 +206,8 @@ class Keyspace {
            ValueType type = ValueType::kString);
   // Changes the expiry time of a key that exists, as put() does.
   void set_expiry(std::string_view key, std::optional<std::uint64_t> expires_at_ms) {
-    load(key);
-    put(key, std::string(value_.data), expires_at_ms, value_.type);
+    load_key(key);
+    put(key, std::string(loaded_value_.data), expires_at_ms, loaded_value_.type);
   }
   // Removes `key` and returns whether it existed. The rows of an expired key are removed, too.
   bool erase(std::string_view key) { return erase(key, PageHandling::kDrop); }
@@ -213,12 +215,12 @@ class Keyspace {
   bool rename(std::string_view from, std::string_view to);
   // Removes the key if it has expired, and returns whether it was removed.
   bool remove_if_expired(std::string_view key);
-  // Removes some expired fields of a hash, unless is_read_only(). Returns false if the hash has no
+  // Removes some expired fields of a hash, unless is_locked_by_import(). Returns false if the hash has no
   // expired fields.
   bool remove_expired_fields(std::string_view key);
   // Returns whether a watched key is unchanged since WATCH created `token`.
-  [[nodiscard]] bool is_unchanged(std::string_view key, const struct WatchToken& token);
-  // Returns the earliest expiry time that this entry has set, or kNever.
+  [[nodiscard]] bool is_watched_key_unchanged(std::string_view key, const struct WatchToken& token);
+  // Returns the earliest expiry time that this entry has set, or kNeverExpires.
   [[nodiscard]] std::uint64_t earliest_new_expiry_ms() const { return earliest_new_expiry_ms_; }
   // Returns how many expiry times this log entry has passed to schedule_expiry_scan().
   [[nodiscard]] std::uint64_t new_expiry_count() const { return new_expiry_count_; }
@@ -228,28 +230,29 @@ class Keyspace {
   }
   // Returns how many bytes count towards the log entry's memory limit. All written bytes count. In
   // cluster version 1.0, a fraction of the bytes that were read and copied counts too.
-  [[nodiscard]] std::uint64_t cost_bytes() const {
+  [[nodiscard]] std::uint64_t charged_memory_bytes() const {
     const bool counts_copies = cluster_version() == ClusterVersion::k1_0;
     return written_bytes() + (counts_copies ? copied_bytes_ / kCopyCostDivisor : 0);
   }
   // Returns the entry's memory limit, given the operation's limits for reply size and memory.
   [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t reply_bytes,
                                                  std::uint64_t memory_bytes) const {
-    if (cluster_version() == ClusterVersion::k1_0 || rows_.budget().is_urgent) return reply_bytes;
+    if (cluster_version() == ClusterVersion::k1_0 || rows_.budget().must_finish_quickly)
+      return reply_bytes;
     return std::max(reply_bytes, memory_bytes);
   }
   void count_copied_bytes(std::uint64_t bytes) { copied_bytes_ += bytes; }
   // Adds `bytes` to the size of the values that this entry has written.
   void count_written_bytes(std::uint64_t bytes) { written_value_bytes_ += bytes; }
   // Returns a hash of everything that the entry has written.
-  [[nodiscard]] std::uint64_t changes_hash() const { return batch_.changes_hash(); }
+  [[nodiscard]] std::uint64_t changes_hash() const { return unlimited_rows_.changes_hash(); }
 
   // ---- For collections
   // Returns a collection id that was never used before. It contains the index of this entry.
-  [[nodiscard]] collections::CollectionId new_collection(std::string_view key);
+  [[nodiscard]] collections::CollectionId new_collection_id(std::string_view key);
   // Sets where to report keys that gain elements, so that blocked clients can be woken.
-  void report_to(GainReports& reports) {
-    if (reports.is_listening()) gain_reports_ = &reports;
+  void attach_observer(ReadyKeyReports& reports) {
+    if (reports.is_reporting_batch()) ready_key_reports_ = &reports;
   }
   // Declares that the next put() of a stream adds no stream entry, so it wakes no blocked client.
   void skip_stream_wakeup() { skips_stream_wakeup_ = true; }
@@ -258,8 +261,8 @@ class Keyspace {
 
   // ---- For moves and transactions over several shards (kv/shards/)
   // Returns access to the rows that is not charged to the entry's budget.
-  [[nodiscard]] Batch& unlimited_rows() { return batch_; }
-  void report_to(KeyObserver& observer) { key_observer_ = &observer; }
+  [[nodiscard]] Batch& unlimited_rows() { return unlimited_rows_; }
+  void attach_observer(KeyObserver& observer) { key_observer_ = &observer; }
   // Sets the tag that new collection ids contain. Collections keep their ids when they move, so a
   // shard that has received keys uses its group id as the tag, to keep the ids unique.
   void set_collection_id_tag(std::uint64_t tag) { collection_id_tag_ = tag; }
@@ -272,77 +275,78 @@ class Keyspace {
   }
   // Leaves the removal of an expired key to a later scan. The key's expiry time does not change.
   void postpone_expiry(std::string_view key) {
-    load(key);
-    if (has_row_ && may_expire(value_)) schedule_expiry_scan(due_ms(value_));
+    load_key(key);
+    if (loaded_row_exists_ && has_expiry(loaded_value_))
+      schedule_expiry_scan(expiry_index_time_ms(loaded_value_));
   }
   void report_all_keys_changed() {
-    if (gain_reports_ != nullptr) gain_reports_->mark_all_changed();
-    if (changed_keys_ != nullptr) changed_keys_->add_all();
+    if (ready_key_reports_ != nullptr) ready_key_reports_->mark_all_changed();
+    if (changed_keys_ != nullptr) changed_keys_->mark_all_changed();
   }
   // Gives the selected database a new internal number. Row keys contain that number, so all its
   // rows become unreachable. The caller must have subtracted its keys from the total counts.
   void renumber_database() {
     state_.creation_before_flush = state_.last_creation;
-    state_.databases[database_] = {state_.next_database_number++, 0, 0};
-    select(database_);
+    state_.databases[selected_database_] = {state_.next_database_number++, 0, 0};
+    select(selected_database_);
   }
   // Adds `change` to the total key count and to that of the selected database. Database 0 stores no
   // count; database_state_of() derives it from the others.
   void adjust_key_count(std::int64_t change) {
     state_.key_count += static_cast<std::uint64_t>(change);
-    if (database_ == 0) return;
-    state_.databases[database_].key_count += static_cast<std::uint64_t>(change);
+    if (selected_database_ == 0) return;
+    state_.databases[selected_database_].key_count += static_cast<std::uint64_t>(change);
   }
-  void adjust_expiring_count(std::int64_t change) {
+  void adjust_expiring_key_count(std::int64_t change) {
     state_.expiring_count += static_cast<std::uint64_t>(change);
-    if (database_ == 0) return;
-    state_.databases[database_].expiring_count += static_cast<std::uint64_t>(change);
+    if (selected_database_ == 0) return;
+    state_.databases[selected_database_].expiring_count += static_cast<std::uint64_t>(change);
   }
 
   // ---- For scripts
-  [[nodiscard]] CompiledScripts& scripts() { return scripts_; }
-  void report_to(CalledCommands& called_commands) { called_commands_ = &called_commands; }
+  [[nodiscard]] ScriptCompileTracker& compile_tracker() { return compile_tracker_; }
+  void attach_observer(ScriptCallRecorder& called_commands) { called_commands_ = &called_commands; }
   // Returns the record of commands that scripts call, or null if no client waits for this entry.
-  [[nodiscard]] CalledCommands* called_commands() const { return called_commands_; }
+  [[nodiscard]] ScriptCallRecorder* called_commands() const { return called_commands_; }
 
   // ---- For clients that cache values (kv/applied_reports.hpp)
-  void report_to(ChangeReports& reports) {
-    if (reports.is_listening()) changed_keys_ = &reports.batch();
+  void attach_observer(ChangeReports& reports) {
+    if (reports.is_reporting_batch()) changed_keys_ = &reports.batch_report();
   }
 
   // ---- For OBJECT IDLETIME
-  void report_to(KeyUses& uses) {
-    if (uses.is_recording()) key_uses_ = &uses;
+  void attach_observer(KeyAccessTimes& uses) {
+    if (uses.is_recording()) key_access_times_ = &uses;
   }
   // Returns the recorder of key access times, or null if they are not recorded.
-  [[nodiscard]] KeyUses* uses() const { return key_uses_; }
+  [[nodiscard]] KeyAccessTimes* key_access_times() const { return key_access_times_; }
 
   // ---- For subscribers (kv/key_events.hpp)
   // Sets where to report keyspace events and the messages that scripts publish.
-  void report_to(KeyEvents& events) { events_ = &events; }
+  void attach_observer(KeyEvents& events) { key_events_ = &events; }
   // Returns whether keyspace notifications are on.
   [[nodiscard]] bool are_key_events_on() const {
-    return events_ != nullptr && events_->are_notifications_on();
+    return key_events_ != nullptr && key_events_->are_notifications_on();
   }
-  // Chooses the event names for the command that is about to run; see KeyEvents::begin_command().
-  void begin_command(std::span<const std::string_view> args) {
-    if (are_key_events_on()) events_->begin_command(args);
+  // Chooses the event names for the command that is about to run; see KeyEvents::begin_command_events().
+  void begin_command_events(std::span<const std::string_view> args) {
+    if (are_key_events_on()) key_events_->begin_command(args);
   }
   // Sets the event names of a command whose events depend on the data. Call it before put() or
   // erase().
   void set_event_names(std::string_view first, std::string_view second = {}) {
-    if (are_key_events_on()) events_->set_event_names(first, second);
+    if (are_key_events_on()) key_events_->set_event_names(first, second);
   }
   // Reports an extra keyspace event. Call it after put() or erase(), which report their own events.
-  void add_event(KeyEventClass event_class, std::string_view name, std::string_view key) {
-    if (are_key_events_on()) events_->add(event_class, name, database_, key);
+  void add_key_event(KeyEventClass event_class, std::string_view name, std::string_view key) {
+    if (are_key_events_on()) key_events_->add(event_class, name, selected_database_, key);
   }
   // Publishes a message for a script. Each node delivers it to its own subscribers after it has
   // applied this entry.
   void publish(bool is_sharded, std::string_view channel, std::string_view text);
 
   // Records that a read has failed. The changes of this entry must then be discarded.
-  void fail() { has_read_failed_ = true; }
+  void mark_read_failed() { has_read_failed_ = true; }
   [[nodiscard]] bool failed() const { return has_read_failed_; }
 
  private:
@@ -350,11 +354,11 @@ class Keyspace {
   static constexpr std::uint64_t kWorkPerKeyByte = 10;
 
   // Reads the row of a key, expired or not, unless it is loaded already.
-  void load(std::string_view key);
-  [[nodiscard]] bool is_expired() const {
-    return has_row_ && has_expired(value_, expiry_cutoff_ms());
+  void load_key(std::string_view key);
+  [[nodiscard]] bool is_loaded_key_expired() const {
+    return loaded_row_exists_ && has_expired(loaded_value_, expiry_cutoff_ms());
   }
-  // Updates the expiry index and the count of expiring keys when the current key (see load())
+  // Updates the expiry index and the count of expiring keys when the current key (see load_key())
   // changes. `next` is the key's new value, or null if the key is being removed.
   void update_expiry_index(const StoredValue* next);
   // Reports the keyspace events for the expiry of the loaded key, or of all its hash fields.
@@ -373,7 +377,8 @@ class Keyspace {
   // Subtracts the loaded value's size from written_bytes() if the current log entry wrote that
   // value. So a value that the entry overwrites again is not counted.
   void subtract_overwritten_bytes() {
-    if (has_row_ && value_.mod_index == index_) written_value_bytes_ -= value_.data.size();
+    if (loaded_row_exists_ && loaded_value_.mod_index == entry_index_)
+      written_value_bytes_ -= loaded_value_.data.size();
   }
   // Returns the log index of the last recorded deletion in the loaded key's hash bucket, or 0.
   // WATCH uses it for absent keys.
@@ -381,52 +386,53 @@ class Keyspace {
   void record_key_removal(Index index);
   // Records that the current log entry has created a key, for WATCH of absent keys.
   void record_key_creation() {
-    if (state_.removals_since != Index{}) state_.last_creation = index_;
+    if (state_.removals_since != Index{}) state_.last_creation = entry_index_;
   }
 
-  HashedBatch batch_;
-  LimitedBatch rows_;
+  HashingBatch unlimited_rows_;
+  BudgetedBatch rows_;
   MachineState& state_;
-  const Index index_;
-  KeyEvents* events_ = nullptr;  // receives keyspace events; may be null
+  const Index entry_index_;
+  KeyEvents* key_events_ = nullptr;  // receives keyspace events; may be null
   std::uint64_t written_value_bytes_ = 0;
   std::uint64_t copied_bytes_ = 0;
   bool has_read_failed_ = false;
-  std::uint64_t earliest_new_expiry_ms_ = kNever;
+  std::uint64_t earliest_new_expiry_ms_ = kNeverExpires;
   std::uint64_t new_expiry_count_ = 0;
-  // The key that load() has read last, with its row and value
+  // The key that load_key() has read last, with its row and value
   bool is_key_loaded_ = false;
-  std::string& key_;
-  // The storage row key under which the value of `key_` is stored.
-  std::string& map_key_;
+  std::string& loaded_key_;
+  // The storage row key under which the value of `loaded_key_` is stored.
+  std::string& loaded_row_key_;
   // The buffer for the encoded row of the loaded key.
-  std::string& record_;
+  std::string& loaded_row_;
   // A reusable buffer for row keys of the expiry index.
-  std::string& expiry_key_;
+  std::string& expiry_key_buffer_;
   std::string& value_buffer_;
   // Whether the key that was loaded last exists in storage, even if it has expired.
-  bool has_row_ = false;
-  StoredValue value_;
+  bool loaded_row_exists_ = false;
+  StoredValue loaded_value_;
   std::optional<StoredValue> assembled_string_;  // get_string()'s result for a multi-page string
   std::uint64_t new_collection_count_ = 0;
   std::uint64_t random_call_count_ = 0;
-  std::uint64_t random_seed_ = index_.value;
+  std::uint64_t random_seed_ = entry_index_.value;
   // The high bits of new collection ids, which keep the ids unique across shards.
   std::uint64_t collection_id_tag_ = 0;
   KeyObserver* key_observer_ = nullptr;
   // The selected database: its index for SELECT, and its internal number, which row keys contain
-  std::uint32_t database_ = 0;
+  std::uint32_t selected_database_ = 0;
   std::uint32_t database_number_;
-  GainReports* gain_reports_ =
+  ReadyKeyReports* ready_key_reports_ =
       nullptr;  // wakes blocked clients; null until a client blocks on a key
   ChangedKeys* changed_keys_ = nullptr;
-  KeyUses* key_uses_ = nullptr;  // access times of keys; null until the first OBJECT IDLETIME
-  CalledCommands* called_commands_ = nullptr;
+  KeyAccessTimes* key_access_times_ =
+      nullptr;  // access times of keys; null until the first OBJECT IDLETIME
+  ScriptCallRecorder* called_commands_ = nullptr;
   std::optional<Outcome::Limit> exceeded_limit_;
   bool is_import_batch_ = false;
   // Whether the next put() of a stream should wake no blocked client.
   bool skips_stream_wakeup_ = false;
-  CompiledScripts scripts_;
+  ScriptCompileTracker compile_tracker_;
 };
 
 // What WATCH remembers about a key. When EXEC is applied, the key is compared with this token.
@@ -438,7 +444,7 @@ struct WatchToken {
   Index watch_index;
   std::uint32_t database = 0;
   // The database's internal number, which changes when the database is flushed or swapped.
-  std::uint32_t number = 0;
+  std::uint32_t database_number = 0;
 
   friend bool operator==(const WatchToken&, const WatchToken&) = default;
 };
@@ -457,11 +463,11 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
   std::string storage;
   StoredValue value;
   token = {};
-  token.number = number;
+  token.database_number = number;
   // Read the MachineState before the value. If a log entry creates the key between the two reads,
   // this order ensures that the entry's index is above `token.watch_index`.
   MachineState state;
-  Lookup lookup = read_data_state(map, storage, state);
+  Lookup lookup = read_machine_state(map, storage, state);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
   lookup = read_value(map, key, storage, value, number);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
@@ -478,31 +484,32 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
 
 // ---- Keyspace -----------------------------------------------------------------------------------
 
-inline void Keyspace::load(std::string_view key) {
-  if (key_observer_ != nullptr) key_observer_->on_key(database_, key);
-  if (is_key_loaded_ && key_ == key) return;
-  if (key_uses_ != nullptr) key_uses_->record_access(database_number_, key);
-  key_.assign(key);
-  value_key(database_number_, slot_of(key), key, map_key_);
-  const Lookup lookup =
-      is_too_large() ? Lookup::kNotInMemory
-                     : keyspace_detail::read_and_decode_row(batch_, map_key_, record_, value_);
-  has_row_ = lookup == Lookup::kFound;
-  if (!has_row_ && lookup != Lookup::kAbsent) has_read_failed_ = true;
-  const bool is_changed = has_row_ && value_.mod_index == index_;
-  (void)rows_.count_work((is_changed ? kLookupCostBytes : cost_of_first_read(lookup)) +
+inline void Keyspace::load_key(std::string_view key) {
+  if (key_observer_ != nullptr) key_observer_->on_key_access(selected_database_, key);
+  if (is_key_loaded_ && loaded_key_ == key) return;
+  if (key_access_times_ != nullptr) key_access_times_->record_access(database_number_, key);
+  loaded_key_.assign(key);
+  build_value_row_key(database_number_, slot_of(key), key, loaded_row_key_);
+  const Lookup lookup = is_row_budget_exceeded()
+                            ? Lookup::kNotInMemory
+                            : keyspace_detail::read_and_decode_row(unlimited_rows_, loaded_row_key_,
+                                                                   loaded_row_, loaded_value_);
+  loaded_row_exists_ = lookup == Lookup::kFound;
+  if (!loaded_row_exists_ && lookup != Lookup::kAbsent) has_read_failed_ = true;
+  const bool is_changed = loaded_row_exists_ && loaded_value_.mod_index == entry_index_;
+  (void)rows_.count_work((is_changed ? kWorkPerLookup : unchanged_row_read_cost(lookup)) +
                          kWorkPerKeyByte * key.size());
-  if (has_row_) {
-    count_copied_bytes(value_.data.size());
+  if (loaded_row_exists_) {
+    count_copied_bytes(loaded_value_.data.size());
     // Charge only half the value's size, because a read copies the value less often than put().
-    (void)rows_.count_work(value_.data.size() / 2);
+    (void)rows_.count_work(loaded_value_.data.size() / 2);
   }
   is_key_loaded_ = true;
 }
 
 inline const StoredValue* Keyspace::get(std::string_view key) {
-  load(key);
-  return has_row_ && !is_expired() ? &value_ : nullptr;
+  load_key(key);
+  return loaded_row_exists_ && !is_loaded_key_expired() ? &loaded_value_ : nullptr;
 }
 
 inline const StoredValue* Keyspace::get_string(std::string_view key, std::uint64_t needed_bytes) {
@@ -512,33 +519,33 @@ inline const StoredValue* Keyspace::get_string(std::string_view key, std::uint64
   assembled_string_ = *value;
   assembled_string_->type = ValueType::kString;
   assembled_string_->data = value_buffer_ = text.read_prefix(needed_bytes);
-  has_read_failed_ = has_read_failed_ || text.problem() != Lookup::kFound;
+  has_read_failed_ = has_read_failed_ || text.read_status() != Lookup::kFound;
   return &*assembled_string_;
 }
 
 inline void Keyspace::update_expiry_index(const StoredValue* next) {
-  if (has_row_ && value_.expires_at_ms) adjust_expiring_count(-1);
-  if (next != nullptr && next->expires_at_ms) adjust_expiring_count(1);
-  const std::uint64_t before_ms = has_row_ ? due_ms(value_) : 0;
-  const std::uint64_t next_ms = next != nullptr ? due_ms(*next) : 0;
+  if (loaded_row_exists_ && loaded_value_.expires_at_ms) adjust_expiring_key_count(-1);
+  if (next != nullptr && next->expires_at_ms) adjust_expiring_key_count(1);
+  const std::uint64_t before_ms = loaded_row_exists_ ? expiry_index_time_ms(loaded_value_) : 0;
+  const std::uint64_t next_ms = next != nullptr ? expiry_index_time_ms(*next) : 0;
   if (before_ms == next_ms) return;
   if (before_ms != 0) {
-    expiry_key(before_ms, map_key_, expiry_key_);
-    batch_.erase(expiry_key_);
+    build_expiry_row_key(before_ms, loaded_row_key_, expiry_key_buffer_);
+    unlimited_rows_.erase(expiry_key_buffer_);
   }
   if (next_ms == 0) return;
-  expiry_key(next_ms, map_key_, expiry_key_);
-  batch_.put(expiry_key_, {});
-  rows_.count_change(expiry_key_);
-  (void)rows_.count_work(kFirstChangeCostBytes);
+  build_expiry_row_key(next_ms, loaded_row_key_, expiry_key_buffer_);
+  unlimited_rows_.put(expiry_key_buffer_, {});
+  rows_.charge_row_overhead(expiry_key_buffer_);
+  (void)rows_.count_work(kWorkPerChangedRow);
   schedule_expiry_scan(next_ms);
 }
 
 inline void Keyspace::report_expiry() {
-  if (value_.expires_at_ms.value_or(kNever) <= expiry_cutoff_ms())
-    return events_->expired(database_, key_);
-  add_event(kHashEvents, "hexpired", key_);
-  add_event(kGenericEvents, "del", key_);
+  if (loaded_value_.expires_at_ms.value_or(kNeverExpires) <= expiry_cutoff_ms())
+    return key_events_->on_key_expired(selected_database_, loaded_key_);
+  add_key_event(kHashEvents, "hexpired", loaded_key_);
+  add_key_event(kGenericEvents, "del", loaded_key_);
 }
 
 inline void Keyspace::put(std::string_view key, std::string_view data,
@@ -547,27 +554,28 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
     (void)erase(key);
     record_key_creation();
     record_key_removal(
-        index_);  // the key existed for a moment, which WATCH of an absent key must notice
+        entry_index_);  // the key existed for a moment, which WATCH of an absent key must notice
     return;
   }
-  load(key);
-  if (!has_row_ || is_expired()) record_key_creation();
+  load_key(key);
+  if (!loaded_row_exists_ || is_loaded_key_expired()) record_key_creation();
   if (are_key_events_on()) report_write(expires_at_ms);
-  if (changed_keys_ != nullptr) changed_keys_->add(key, index_);
-  if (gain_reports_ != nullptr) report_to_blocked_clients(type, data);
+  if (changed_keys_ != nullptr) changed_keys_->add(key, entry_index_);
+  if (ready_key_reports_ != nullptr) report_to_blocked_clients(type, data);
   StoredValue next;
   next.type = type;
   next.data = data;
   next.created_at_ms = state_.time_ms;
   next.expires_at_ms = expires_at_ms;
-  next.mod_index = index_;
+  next.mod_index = entry_index_;
   drop_pages(next);
   codec::encode(next, value_buffer_);
-  if (!has_row_) adjust_key_count(1);
-  if (may_expire(next) || (has_row_ && may_expire(value_))) update_expiry_index(&next);
-  batch_.put(map_key_, value_buffer_);
-  rows_.count_change(key);
-  (void)rows_.count_work(kFirstChangeCostBytes);
+  if (!loaded_row_exists_) adjust_key_count(1);
+  if (has_expiry(next) || (loaded_row_exists_ && has_expiry(loaded_value_)))
+    update_expiry_index(&next);
+  unlimited_rows_.put(loaded_row_key_, value_buffer_);
+  rows_.charge_row_overhead(key);
+  (void)rows_.count_work(kWorkPerChangedRow);
   count_copied_bytes(data.size());
   (void)rows_.count_work(2 * data.size());
   written_value_bytes_ += data.size();
@@ -577,47 +585,48 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
 
 // Records the keyspace events for a write to the loaded key. Call it before the value changes.
 inline void Keyspace::report_write(std::optional<std::uint64_t> expires_at_ms) {
-  using Expiry = KeyEvents::Expiry;
-  const bool existed = has_row_ && !is_expired();
-  if (has_row_ && !existed) report_expiry();
-  const bool has_same_expiry = existed && value_.expires_at_ms == expires_at_ms;
+  using Expiry = KeyEvents::ExpiryChange;
+  const bool existed = loaded_row_exists_ && !is_loaded_key_expired();
+  if (loaded_row_exists_ && !existed) report_expiry();
+  const bool has_same_expiry = existed && loaded_value_.expires_at_ms == expires_at_ms;
   const Expiry expiry = has_same_expiry ? Expiry::kSameTime : Expiry::kNewTime;
-  events_->on_key_written(database_, key_, !existed, expires_at_ms ? expiry : Expiry::kNever);
+  key_events_->on_key_written(selected_database_, loaded_key_, !existed,
+                              expires_at_ms ? expiry : Expiry::kNoExpiry);
 }
 
 inline void Keyspace::publish(bool is_sharded, std::string_view channel, std::string_view text) {
   count_written_bytes(channel.size() + text.size());
-  rows_.count_change({});
-  (void)rows_.count_work(kFirstChangeCostBytes);
-  if (events_ != nullptr) events_->on_message_published(is_sharded, channel, text);
+  rows_.charge_row_overhead({});
+  (void)rows_.count_work(kWorkPerChangedRow);
+  if (key_events_ != nullptr) key_events_->on_message_published(is_sharded, channel, text);
 }
 
 inline bool Keyspace::erase(std::string_view key, PageHandling pages) {
-  load(key);
-  if (!has_row_) return false;
-  if (changed_keys_ != nullptr) changed_keys_->add(key, index_);
-  if (gain_reports_ != nullptr) report_to_blocked_clients(ValueType::kString, {});
+  load_key(key);
+  if (!loaded_row_exists_) return false;
+  if (changed_keys_ != nullptr) changed_keys_->add(key, entry_index_);
+  if (ready_key_reports_ != nullptr) report_to_blocked_clients(ValueType::kString, {});
   if (pages == PageHandling::kDrop) drop_pages({});
-  const bool existed = !is_expired();
+  const bool existed = !is_loaded_key_expired();
   if (are_key_events_on()) {
-    existed ? events_->on_key_removed(database_, key) : report_expiry();
+    existed ? key_events_->on_key_removed(selected_database_, key) : report_expiry();
   }
   update_expiry_index(nullptr);
-  batch_.erase(map_key_);
-  rows_.count_change(key);
-  (void)rows_.count_work(kFirstChangeCostBytes);
+  unlimited_rows_.erase(loaded_row_key_);
+  rows_.charge_row_overhead(key);
+  (void)rows_.count_work(kWorkPerChangedRow);
   subtract_overwritten_bytes();
   adjust_key_count(-1);
   // Record the removal for WATCH. Removing an expired key is no visible change, so in that case
   // record the entry that wrote the key instead of this entry.
-  record_key_removal(existed ? index_ : value_.mod_index);
+  record_key_removal(existed ? entry_index_ : loaded_value_.mod_index);
   is_key_loaded_ = false;
   return existed;
 }
 
 inline bool Keyspace::remove_if_expired(std::string_view key) {
-  load(key);
-  if (!is_expired()) return false;
+  load_key(key);
+  if (!is_loaded_key_expired()) return false;
   (void)erase(key);
   return true;
 }
@@ -626,63 +635,67 @@ inline bool Keyspace::remove_if_expired(std::string_view key) {
 
 inline bool Keyspace::remove_expired_fields(std::string_view key) {
   const StoredValue* value = get(key);
-  if (value == nullptr || !has_field_times(*value) ||
-      field_times(*value).first_expiry_ms > expiry_cutoff_ms())
+  if (value == nullptr || !has_field_expiry_times(*value) ||
+      field_expiry_times(*value).first_expiry_ms > expiry_cutoff_ms())
     return false;
-  if (is_read_only()) return true;
+  if (is_locked_by_import()) return true;
   collections::Hash hash(rows_, value->data, expiry_cutoff_ms(),
-                         [&] { return new_collection(key); });
+                         [&] { return new_collection_id(key); });
   hash.remove_expired();
   const std::string data = hash.encoded();
   has_read_failed_ = has_read_failed_ || hash.failed();
   if (has_read_failed_) return false;
   put(key, data, value->expires_at_ms, ValueType::kHash);
-  add_event(kHashEvents, "hexpired", key);
+  add_key_event(kHashEvents, "hexpired", key);
   return true;
 }
 
 inline void Keyspace::drop_pages(const StoredValue& next) {
-  if (!has_row_ || value_.type == ValueType::kString) return;
+  if (!loaded_row_exists_ || loaded_value_.type == ValueType::kString) return;
   const auto drop = [this](std::string_view before, std::string_view after) {
-    const auto header = collections::read_header(before);
+    const auto header = collections::decode_tree_header(before);
     if (!header) return;
-    const auto next_header = collections::read_header(after);
+    const auto next_header = collections::decode_tree_header(after);
     if (!next_header || next_header->id != header->id)
-      collections::drop_all_pages(batch_, header->id);
+      collections::mark_pages_as_garbage(unlimited_rows_, header->id);
   };
-  drop(value_.data, next.type == ValueType::kString ? "" : next.data);
-  if (has_field_times(value_)) drop(field_times(value_).sorted_set, field_times(next).sorted_set);
+  drop(loaded_value_.data, next.type == ValueType::kString ? "" : next.data);
+  if (has_field_expiry_times(loaded_value_))
+    drop(field_expiry_times(loaded_value_).sorted_set, field_expiry_times(next).sorted_set);
 }
 
-// Reports how many clients that are blocked on the current key (`key_`) can now be served. Removing
+// Reports how many clients that are blocked on the current key (`loaded_key_`) can now be served. Removing
 // a stream wakes all its blocked clients, because clients that wait in its consumer groups must get
 // an error.
 inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view data) {
   const bool skips_wakeup = std::exchange(skips_stream_wakeup_, false);
   if (type == ValueType::kStream) {
-    if (!skips_wakeup) gain_reports_->changed(database_, key_, {1, true});
-  } else if (has_row_ && value_.type == ValueType::kStream) {
-    gain_reports_->changed(database_, key_, {KeyGain::kAllWaiters});
+    if (!skips_wakeup)
+      ready_key_reports_->add_ready_key(selected_database_, loaded_key_, {1, true});
+  } else if (loaded_row_exists_ && loaded_value_.type == ValueType::kStream) {
+    ready_key_reports_->add_ready_key(selected_database_, loaded_key_, {KeyReadiness::kAllWaiters});
   } else if (type == ValueType::kList || type == ValueType::kSortedSet) {
-    gain_reports_->changed(database_, key_, {collections::element_count_in(data)});
-  } else if (has_row_ && !is_string(value_.type)) {
-    gain_reports_->changed(database_, key_, {0});
+    ready_key_reports_->add_ready_key(selected_database_, loaded_key_,
+                                      {collections::element_count_in(data)});
+  } else if (loaded_row_exists_ && !is_string(loaded_value_.type)) {
+    ready_key_reports_->add_ready_key(selected_database_, loaded_key_, {0});
   }
 }
 
 // Returns a new collection id, built from collection_id_tag_, the log entry's index and a 16-bit
 // counter. In cluster version 1.0, each id counts as 16 KB of written data, so a transaction
 // reaches its size limit (at most 544 MB) before the counter overflows.
-inline collections::CollectionId Keyspace::new_collection(std::string_view key) {
-  constexpr int kOrdinalBits = 16;
+inline collections::CollectionId Keyspace::new_collection_id(std::string_view key) {
+  constexpr int kCounterBits = 16;
   constexpr int kTagShift = 58;
   // In cluster version 1.0, each new collection counts as this many written bytes.
   constexpr std::uint64_t kBytesPerCollection = 16 << 10;
   if (cluster_version() == ClusterVersion::k1_0) count_written_bytes(kBytesPerCollection);
-  if (new_collection_count_ >> kOrdinalBits != 0) rows_.mark_exceeded();
-  if (key_observer_ != nullptr) key_observer_->on_key(database_, key);
+  if (new_collection_count_ >> kCounterBits != 0) rows_.mark_over_budget();
+  if (key_observer_ != nullptr) key_observer_->on_key_access(selected_database_, key);
   return {slot_of(key), database_number_,
-          collection_id_tag_ << kTagShift | index_.value << kOrdinalBits | new_collection_count_++};
+          collection_id_tag_ << kTagShift | entry_index_.value << kCounterBits |
+              new_collection_count_++};
 }
 
 // Returns a pseudo-random number derived from the log entry's index and time, and a call counter.
@@ -709,13 +722,13 @@ inline bool Keyspace::rename(std::string_view from, std::string_view to) {
 // ---- Databases
 
 inline void Keyspace::select(std::uint32_t database) {
-  database_ = database;
-  const std::uint32_t number = state_.databases.number(database);
+  selected_database_ = database;
+  const std::uint32_t number = state_.databases.storage_number(database);
   if (std::exchange(database_number_, number) != number) is_key_loaded_ = false;
 }
 
-inline bool Keyspace::select_number(std::uint32_t number) {
-  const std::optional<std::uint32_t> database = state_.databases.database_of(number);
+inline bool Keyspace::select_by_number(std::uint32_t number) {
+  const std::optional<std::uint32_t> database = state_.databases.find_by_storage_number(number);
   if (database) select(*database);
   return database.has_value();
 }
@@ -723,17 +736,17 @@ inline bool Keyspace::select_number(std::uint32_t number) {
 // Empties the selected database by giving it a new internal number, unless it is empty already.
 inline void Keyspace::flush() {
   // Invalidate all client-side caches. Redis does so even if the database is empty.
-  if (changed_keys_ != nullptr) changed_keys_->add_all();
-  const DatabaseState counts = database_state_of(state_, database_);
+  if (changed_keys_ != nullptr) changed_keys_->mark_all_changed();
+  const DatabaseState counts = database_state_of(state_, selected_database_);
   if (counts.key_count == 0) return;
   state_.key_count -= counts.key_count;
   state_.expiring_count -= counts.expiring_count;
-  if (gain_reports_ != nullptr) gain_reports_->mark_all_changed();
+  if (ready_key_reports_ != nullptr) ready_key_reports_->mark_all_changed();
   renumber_database();
 }
 
 inline void Keyspace::flush_all() {
-  const std::uint32_t selected = database_;
+  const std::uint32_t selected = selected_database_;
   DatabaseStates(state_.databases).for_each([this](std::uint32_t database, const DatabaseState&) {
     select(database);
     flush();
@@ -741,7 +754,7 @@ inline void Keyspace::flush_all() {
   select(selected);
 }
 
-inline void Keyspace::swap(std::uint32_t first, std::uint32_t second) {
+inline void Keyspace::swap_databases(std::uint32_t first, std::uint32_t second) {
   DatabaseState first_counts = database_state_of(state_, first);
   DatabaseState second_counts = database_state_of(state_, second);
   // Database 0 stores no key counts, because database_state_of() derives them from the totals.
@@ -752,13 +765,14 @@ inline void Keyspace::swap(std::uint32_t first, std::uint32_t second) {
   state_.creation_before_flush = state_.last_creation;
   state_.databases[first] = second_counts;
   state_.databases[second] = first_counts;
-  select(database_);
+  select(selected_database_);
 }
 
 // ---- Watched keys
 
 inline Index Keyspace::last_removal_index() {
-  const Lookup lookup = batch_.get(removal_key(database_number_, map_key_), value_buffer_);
+  const Lookup lookup =
+      unlimited_rows_.get(last_removal_row_key(database_number_, loaded_row_key_), value_buffer_);
   if (lookup == Lookup::kAbsent) return {};
   has_read_failed_ =
       has_read_failed_ || lookup != Lookup::kFound || value_buffer_.size() != sizeof(std::uint64_t);
@@ -769,22 +783,22 @@ inline Index Keyspace::last_removal_index() {
 // entry at which the key still existed.
 inline void Keyspace::record_key_removal(Index index) {
   if (state_.removals_since == Index{}) return;
-  if (index != index_ && last_removal_index() >= index) return;
+  if (index != entry_index_ && last_removal_index() >= index) return;
   value_buffer_.clear();
   append_big_endian(value_buffer_, index.value, 8);
-  batch_.put(removal_key(database_number_, map_key_), value_buffer_);
+  unlimited_rows_.put(last_removal_row_key(database_number_, loaded_row_key_), value_buffer_);
 }
 
 // Returns whether a watched key is unchanged since WATCH created `token`. The old rows of a flushed
 // database can't be read. So after a flush, an absent key counts as unchanged only if no key at all
 // was created between WATCH and the flush.
-inline bool Keyspace::is_unchanged(std::string_view key, const WatchToken& token) {
+inline bool Keyspace::is_watched_key_unchanged(std::string_view key, const WatchToken& token) {
   select(token.database);
-  const bool was_emptied = database_number_ != token.number;
+  const bool was_emptied = database_number_ != token.database_number;
   if (was_emptied && (token.is_present || state_.creation_before_flush > token.watch_index))
     return false;
   const bool is_present = get(key) != nullptr;
-  const Index mod_index = has_row_ ? value_.mod_index : Index{};
+  const Index mod_index = loaded_row_exists_ ? loaded_value_.mod_index : Index{};
   if (is_present != token.is_present) return false;
   // An expired hash field counts as a change, because it may have expired after WATCH. The field is
   // removed here, so that the client's retry can succeed.

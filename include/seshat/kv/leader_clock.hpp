@@ -27,12 +27,13 @@ class LeaderClock {
  public:
   // A function that returns the wall-clock time in milliseconds since 1970.
   using WallClock = std::function<std::uint64_t()>;
-  explicit LeaderClock(WallClock wall_clock = &wall_ms) : wall_clock_(std::move(wall_clock)) {}
+  explicit LeaderClock(WallClock wall_clock = &system_time_ms)
+      : wall_clock_(std::move(wall_clock)) {}
 
   // Returns the timestamp for a new entry of `term`. `monotonic_ms` is the time of a monotonic
   // clock, and `applied_ms` is the highest timestamp that was applied.
-  [[nodiscard]] std::uint64_t stamp_ms(raft::Term term, std::uint64_t monotonic_ms,
-                                       std::uint64_t applied_ms) {
+  [[nodiscard]] std::uint64_t next_timestamp_ms(raft::Term term, std::uint64_t monotonic_ms,
+                                                std::uint64_t applied_ms) {
     const bool new_term = term != term_ || last_timestamp_ms_ == 0;
     if (new_term) last_timestamp_ms_ = std::max(last_timestamp_ms_, wall_clock_());
     if (!new_term) last_timestamp_ms_ += monotonic_ms - last_monotonic_ms_;
@@ -44,7 +45,7 @@ class LeaderClock {
     return last_timestamp_ms_;
   }
 
-  [[nodiscard]] static std::uint64_t wall_ms() { return wall_clock_us() / 1000; }
+  [[nodiscard]] static std::uint64_t system_time_ms() { return wall_clock_us() / 1000; }
 
  private:
   WallClock wall_clock_;

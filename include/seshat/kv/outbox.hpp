@@ -35,98 +35,98 @@
 namespace seshat::outbox {
 
 // The first byte of the row keys that record which outbox commands have been executed.
-inline constexpr char kPrefix = '\x78';
+inline constexpr char kProgressKeyPrefix = '\x78';
 
-[[nodiscard]] inline bool is_publish(std::span<const std::string_view> args) {
+[[nodiscard]] inline bool is_publish_command(std::span<const std::string_view> args) {
   return args.size() == 3 &&
          (equals_ignoring_case(args[0], "publish") || equals_ignoring_case(args[0], "spublish"));
 }
 
 // Returns the slot of the command's first key or of its channel, or 0 if it has neither.
-[[nodiscard]] inline Slot slot_of_row(std::span<const std::string_view> args) {
-  if (is_publish(args)) return slot_of(args[1]);
+[[nodiscard]] inline Slot slot_of_command(std::span<const std::string_view> args) {
+  if (is_publish_command(args)) return slot_of(args[1]);
   const std::vector<std::string_view> keys = kv::keys_of(args);
   return keys.empty() ? 0 : slot_of(keys.front());
 }
 
 // Returns the slot (in database 0) or the database to which an outbox command belongs.
-[[nodiscard]] inline KeyUnit unit_of_row(std::uint32_t database,
-                                         std::span<const std::string_view> args) {
-  return unit_of(database, slot_of_row(args));
+[[nodiscard]] inline KeyUnit key_unit_of_command(std::uint32_t database,
+                                                 std::span<const std::string_view> args) {
+  return key_unit_of(database, slot_of_command(args));
 }
 
 // Returns the key of a progress row. That row records which commands of the outbox table `source`
 // were already executed in `unit`, a slot or database.
-[[nodiscard]] inline std::string mark_key(KeyUnit unit, std::string_view source) {
-  std::string key(1, kPrefix);
+[[nodiscard]] inline std::string progress_key(KeyUnit unit, std::string_view source) {
+  std::string key(1, kProgressKeyPrefix);
   append_big_endian(key, unit, 2);
   return key.append(source);
 }
 
 // Returns the slot or database whose outbox progress the row `key` stores. `key` must come from
-// mark_key().
-[[nodiscard]] inline KeyUnit unit_of_mark(std::string_view key) {
+// progress_key().
+[[nodiscard]] inline KeyUnit unit_of_progress_key(std::string_view key) {
   return static_cast<KeyUnit>(read_big_endian(key.substr(1, 2)));
 }
 
 // A decoded batch of outbox commands. Its views point into the arguments of a log entry.
-struct Record {
+struct CommandBatch {
   struct Row {
     std::uint64_t id = 0;
     std::uint32_t database = 0;
     std::span<const std::string_view> args;
   };
-  std::string_view source;  // identifies the outbox table
+  std::string_view source_table;  // identifies the outbox table
   // The sequence number of the batch.
-  std::uint64_t batch = 0;
+  std::uint64_t batch_number = 0;
   std::vector<Row> rows;
 };
 
 // Decodes the arguments of an outbox log entry. Returns nullopt if they are damaged.
-[[nodiscard]] inline std::optional<Record> read_record(
+[[nodiscard]] inline std::optional<CommandBatch> decode_command_batch(
     std::span<const std::string_view> arguments) {
   ArgumentReader in(arguments);
-  const auto source = in.take(1);
-  Record record;
-  record.batch = in.number();
+  const auto source = in.take_arguments(1);
+  CommandBatch record;
+  record.batch_number = in.take_number();
   while (!in.failed() && !in.at_end()) {
-    Record::Row& row = record.rows.emplace_back();
-    row.id = in.number();
-    row.database = in.database();
-    row.args = in.take(in.number());
+    CommandBatch::Row& row = record.rows.emplace_back();
+    row.id = in.take_number();
+    row.database = in.take_database_index();
+    row.args = in.take_arguments(in.take_number());
   }
   if (in.failed()) return std::nullopt;
-  record.source = source[0];
+  record.source_table = source[0];
   return record;
 }
 
 // Records how far a slot or database has executed the outbox (the Redis commands that SQL
 // transactions run at commit): the last executed row, and the errors of that row's batch.
-class Mark {
+class DeliveryProgress {
  public:
   // Decodes a stored progress marker. An empty `row` means that nothing was executed yet.
-  explicit Mark(std::string_view row = {}) {
+  explicit DeliveryProgress(std::string_view row = {}) {
     if (row.size() < 16) return;
     last_batch_ = read_big_endian(row.substr(0, 8));
     last_row_id_ = read_big_endian(row.substr(8, 8));
-    errors_ = row.substr(16);
+    last_batch_errors_ = row.substr(16);
   }
 
   // Records the outbox row `id` of `batch` as the last one executed. Returns false if that row was
   // executed before.
-  [[nodiscard]] bool advance(std::uint64_t batch, std::uint64_t id) {
+  [[nodiscard]] bool try_advance_to(std::uint64_t batch, std::uint64_t id) {
     if (std::pair(batch, id) <= std::pair(last_batch_, last_row_id_)) return false;
-    if (batch != last_batch_) errors_.clear();
+    if (batch != last_batch_) last_batch_errors_.clear();
     last_batch_ = batch;
     last_row_id_ = id;
     return true;
   }
-  // Records the RESP reply to the row that advance() has just accepted, if the reply is an error.
-  void record_reply(std::string_view reply) {
+  // Records the RESP reply to the row that try_advance_to() has just accepted, if the reply is an error.
+  void record_if_error(std::string_view reply) {
     constexpr std::size_t kMaxErrorBytes = 200;
     if (!reply.starts_with('-')) return;
     const std::size_t size = std::min(reply.find('\r') - 1, kMaxErrorBytes);
-    errors_.append(std::to_string(last_row_id_))
+    last_batch_errors_.append(std::to_string(last_row_id_))
         .append(" ")
         .append(reply.substr(1, size))
         .append("\n");
@@ -134,14 +134,14 @@ class Mark {
 
   // Returns the encoded errors of `batch`, or "" if `batch` is not the last executed batch.
   [[nodiscard]] std::string errors_of_batch(std::uint64_t batch) const {
-    return batch == last_batch_ ? errors_ : std::string();
+    return batch == last_batch_ ? last_batch_errors_ : std::string();
   }
   // Serializes the last batch number, the last row id and the errors for storage.
-  [[nodiscard]] std::string row() const {
+  [[nodiscard]] std::string serialize() const {
     std::string row;
     append_big_endian(row, last_batch_, 8);
     append_big_endian(row, last_row_id_, 8);
-    return row + errors_;
+    return row + last_batch_errors_;
   }
 
  private:
@@ -149,11 +149,12 @@ class Mark {
   std::uint64_t last_batch_ = 0;
   std::uint64_t last_row_id_ = 0;
   // The encoded row ids and errors of the commands that failed in `last_batch_`.
-  std::string errors_;
+  std::string last_batch_errors_;
 };
 
 // Parses the result of Mark::errors_of_batch() into a map from row id to error text.
-[[nodiscard]] inline std::map<std::uint64_t, std::string> errors_by_id(std::string_view errors) {
+[[nodiscard]] inline std::map<std::uint64_t, std::string> parse_errors_by_row_id(
+    std::string_view errors) {
   std::map<std::uint64_t, std::string> found;
   for (const std::string_view line : split(errors, "\n")) {
     const std::size_t space = line.find(' ');

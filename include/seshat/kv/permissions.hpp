@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/permissions.hpp - decides whether a user may run a request.
 //
-//   selectors of a User, table of commands ──> Permissions ──> check(GET, [get, a]): kNothing
+//   selectors of a User, table of commands ──> Permissions ──> check(GET, [get, a]): kNone
 //                                                              check(SET, [set, a, 1]): kCommand
 //                                                              check(GET, [get, b]): kKey, argument 1
 //
@@ -9,7 +9,7 @@
 // (server/users.hpp).
 //
 // Each redis.call() of a script needs the permissions of the client that sent the script. The
-// client's node writes them into the log entry, as Permissions::text(). So every replica decides the
+// client's node writes them into the log entry, as Permissions::rules_text(). So every replica decides the
 // same, even if the permissions of the user change before the entry is applied.
 //
 // Threads: any; nothing changes after the constructor.
@@ -42,7 +42,7 @@ namespace seshat {
 // its categories only with the cluster version.
 
 // All ACL categories, in the order in which ACL CAT lists them.
-inline constexpr auto kCategories = std::to_array<std::string_view>(
+inline constexpr auto kAclCategories = std::to_array<std::string_view>(
     {"@keyspace",   "@read",        "@write",    "@set",         "@sortedset", "@list",
      "@hash",       "@string",      "@bitmap",   "@hyperloglog", "@geo",       "@stream",
      "@pubsub",     "@admin",       "@fast",     "@slow",        "@blocking",  "@dangerous",
@@ -68,12 +68,12 @@ inline constexpr auto kAdminCommands = std::to_array<std::string_view>({"lastsav
 
 }  // namespace categories_detail
 
-// Returns the ACL categories of a command or subcommand, in the order of kCategories.
-[[nodiscard]] inline std::vector<std::string_view> categories(const Command& command) {
+// Returns the ACL categories of a command or subcommand, in the order of kAclCategories.
+[[nodiscard]] inline std::vector<std::string_view> acl_categories_of(const Command& command) {
   namespace detail = categories_detail;
   const bool is_container = !command.subcommands.empty() && command.kind == CommandKind::kContainer;
   if (is_container) return {"@slow"};
-  const auto has = [&](CommandFlag flag) { return command.has(flag); };
+  const auto has = [&](CommandFlag flag) { return command.has_flag(flag); };
   const std::string_view group = command.group;
   const bool sorts = detail::is_one_of(command, detail::kSortCommands);
   const bool is_generic = group == "generic" && !has(kConnectionCategory) && !sorts;
@@ -110,21 +110,21 @@ inline constexpr auto kAdminCommands = std::to_array<std::string_view>({"lastsav
 
 // Returns whether the command is in `category`, a lower-case name that begins with '@'.
 [[nodiscard]] inline bool is_in_category(const Command& command, std::string_view category) {
-  const std::vector<std::string_view> names = categories(command);
+  const std::vector<std::string_view> names = acl_categories_of(command);
   return std::ranges::find(names, category) != names.end();
 }
 
 // ---- Permissions --------------------------------------------------------------------------------
 
 // The reason why ACL rules deny a request, if they do. Later enumerators are more specific.
-enum class Denial : std::uint8_t { kNothing, kCommand, kKey, kChannel };
+enum class DenialReason : std::uint8_t { kNone, kCommand, kKey, kChannel };
 
 // The result of an ACL check.
-struct Verdict {
-  Denial denial = Denial::kNothing;
-  std::size_t argument = 0;  // position of the denied key or channel in the request
+struct AclCheckResult {
+  DenialReason denial = DenialReason::kNone;
+  std::size_t argument_index = 0;  // position of the denied key or channel in the request
 
-  [[nodiscard]] bool is_allowed() const { return denial == Denial::kNothing; }
+  [[nodiscard]] bool is_allowed() const { return denial == DenialReason::kNone; }
 };
 
 // What a command does with a key.
@@ -143,39 +143,40 @@ class Permissions {
     for (const acl::Selector& selector : selectors) {
       selectors_.emplace_back(selector, commands);
       if (!rules_text_.empty()) rules_text_ += '\n';
-      rules_text_ += joined(acl::rules_of(selector), " ");
+      rules_text_ += join_strings(acl::rules_of(selector), " ");
     }
   }
 
   // Checks whether a single selector allows the whole request: its command, keys and channels. If
   // none does, returns the denial of the selector that came closest, as Redis does. A request is
   // also denied if its keys or channels take too long to match against the patterns.
-  [[nodiscard]] Verdict check(const Command& command, Args args) const {
+  [[nodiscard]] AclCheckResult check(const Command& command, Args args) const {
     GlobMatcher glob(kMaxGlobSteps);
     return check(command, args, glob);
   }
   // Checks the request, and adds the cost of the check to `work_bytes` (base/budget.hpp).
-  [[nodiscard]] Verdict check(const Command& command, Args args, std::uint64_t& work_bytes) const {
+  [[nodiscard]] AclCheckResult check(const Command& command, Args args,
+                                     std::uint64_t& work_bytes) const {
     constexpr std::uint64_t kWorkPerSelector = 50;
     constexpr std::uint64_t kWorkPerGlobStep = 4;
     GlobMatcher glob(kMaxGlobSteps);
-    const Verdict verdict = check(command, args, glob);
-    work_bytes += kWorkPerSelector * selectors_.size() + kWorkPerGlobStep * glob.steps();
+    const AclCheckResult verdict = check(command, args, glob);
+    work_bytes += kWorkPerSelector * selectors_.size() + kWorkPerGlobStep * glob.steps_used();
     return verdict;
   }
   [[nodiscard]] bool allows_everything() const {
     return std::ranges::any_of(selectors_, &CompiledSelector::allows_everything);
   }
   // Returns the selectors as ACL rules, one selector per line.
-  [[nodiscard]] const std::string& text() const { return rules_text_; }
-  // Parses the result of text(). Returns nullopt if `text` is malformed.
-  [[nodiscard]] static std::optional<Permissions> from_text(std::string_view text,
-                                                            CommandTable commands) {
+  [[nodiscard]] const std::string& rules_text() const { return rules_text_; }
+  // Parses the result of rules_text(). Returns nullopt if `text` is malformed.
+  [[nodiscard]] static std::optional<Permissions> from_rules_text(std::string_view text,
+                                                                  CommandTable commands) {
     std::vector<acl::Selector> selectors;
     for (const std::string_view line : split(text, "\n")) {
       acl::Selector& selector = selectors.emplace_back();
       for (const std::string_view rule : split(line, " ")) {
-        if (!acl::change_selector(selector, rule).empty()) return std::nullopt;
+        if (!acl::apply_selector_rule(selector, rule).empty()) return std::nullopt;
       }
     }
     return Permissions(selectors, commands);
@@ -183,16 +184,16 @@ class Permissions {
 
  private:
   // The work limit for matching ACL patterns in one permission check.
-  static constexpr std::uint64_t kMaxGlobSteps = 32 * GlobMatcher::kEventLoopSteps;
+  static constexpr std::uint64_t kMaxGlobSteps = 32 * GlobMatcher::kMaxStepsOnEventLoop;
 
-  [[nodiscard]] Verdict check(const Command& command, Args args, GlobMatcher& glob) const {
-    Verdict closest{Denial::kCommand, 0};
+  [[nodiscard]] AclCheckResult check(const Command& command, Args args, GlobMatcher& glob) const {
+    AclCheckResult closest{DenialReason::kCommand, 0};
     for (const CompiledSelector& selector : selectors_) {
-      const Verdict verdict = selector.check(command, args, glob);
+      const AclCheckResult verdict = selector.check(command, args, glob);
       if (verdict.is_allowed()) return verdict;
       const bool is_closer =
           verdict.denial > closest.denial ||
-          (verdict.denial == closest.denial && verdict.argument > closest.argument);
+          (verdict.denial == closest.denial && verdict.argument_index > closest.argument_index);
       if (is_closer) closest = verdict;
     }
     return closest;
@@ -202,7 +203,7 @@ class Permissions {
   class CompiledSelector {
    public:
     CompiledSelector(acl::Selector selector, CommandTable commands);
-    [[nodiscard]] Verdict check(const Command& command, Args args, GlobMatcher& glob) const;
+    [[nodiscard]] AclCheckResult check(const Command& command, Args args, GlobMatcher& glob) const;
     [[nodiscard]] bool may_use_channel(std::string_view channel, bool is_pattern,
                                        GlobMatcher& glob) const;
     [[nodiscard]] bool allows_everything() const {
@@ -211,7 +212,7 @@ class Permissions {
 
    private:
     [[nodiscard]] bool allows_all_commands() const {
-      return selector_.allows_commands_by_default && selector_.commands.empty();
+      return selector_.allows_commands_by_default && selector_.command_rules.empty();
     }
     [[nodiscard]] bool may_run(const Command& command, Args args) const;
     [[nodiscard]] bool may_use_key(std::string_view key, const KeyAccess& access,
@@ -235,14 +236,14 @@ namespace permissions_detail {
 
 // Parses the access flags of a key specification (KeyPositions::access). A command that only checks
 // whether a key exists neither reads nor writes it.
-inline KeyAccess access_of(std::string_view words) {
+inline KeyAccess key_access_of(std::string_view words) {
   const auto has = [&](std::string_view word) { return words.find(word) != words.npos; };
   return {has("access"), has("insert") || has("update") || has("delete")};
 }
 
 // Returns how the command accesses the key args[position]. The command table has one set of flags
 // per command, so access that depends on the key or on options is decided here.
-inline KeyAccess access_of(const Command& command, Args args, std::size_t position) {
+inline KeyAccess key_access_of(const Command& command, Args args, std::size_t position) {
   const KeyPositions& keys = command.keys;
   if (position == store_key_position(keys, args)) return {false, true};
   const bool is_after_first_key =
@@ -260,12 +261,12 @@ inline KeyAccess access_of(const Command& command, Args args, std::size_t positi
   };
   if (command.name == "bitfield") return {true, has(2, "set") || has(2, "incrby")};
   if (command.name == "set") return {has(3, "get"), true};
-  return access_of(keys.access);
+  return key_access_of(keys.access);
 }
 
 // Calls visit(position, KeyAccess) for each BY or GET pattern of SORT, until visit() returns false.
 template <class Visit>
-void visit_patterns_of_sort(Args args, Visit visit) {
+void visit_sort_patterns(Args args, Visit visit) {
   for (std::size_t i = 2; i + 1 < args.size(); ++i) {
     const auto is = [&](std::string_view word) { return equals_ignoring_case(args[i], word); };
     if (is("limit")) {
@@ -288,7 +289,7 @@ struct ChannelArguments {
 };
 
 // Returns which arguments of a command are Pub/Sub channels or patterns that need an ACL check.
-inline ChannelArguments channels_of(const Command& command, Args args) {
+inline ChannelArguments channel_arguments_of(const Command& command, Args args) {
   if (command.group != "pubsub") return {};
   if (command.name == "publish" || command.name == "spublish") return {1, 2};
   const bool are_patterns = command.name == "psubscribe";
@@ -316,10 +317,10 @@ void for_each_key_access(const Command& command, Args args, Visit visit) {
   if (command.keys.access == "not_key") return;  // shard channels have slots, but are not keys
   bool wants_more = true;
   for_each_key_position(command, args, [&](std::size_t position) {
-    wants_more = wants_more && visit(position, detail::access_of(command, args, position));
+    wants_more = wants_more && visit(position, detail::key_access_of(command, args, position));
   });
   const bool is_sort = command.name == "sort" || command.name == "sort_ro";
-  if (wants_more && is_sort) detail::visit_patterns_of_sort(args, visit);
+  if (wants_more && is_sort) detail::visit_sort_patterns(args, visit);
 }
 
 // ---- Names --------------------------------------------------------------------------------------
@@ -328,9 +329,9 @@ namespace permissions_detail {
 
 // Returns whether Redis 7.4 has this command, but our table does not. The ACL rules of restricted
 // users often name such commands.
-inline bool is_only_in_redis(std::string_view name, CommandTable commands) {
+inline bool is_redis_only_command(std::string_view name, CommandTable commands) {
   // clang-format off
-  constexpr auto kNames = std::to_array<std::string_view>({
+  constexpr auto kRedisOnlyCommands = std::to_array<std::string_view>({
       "bgrewriteaof", "cluster|addslots", "cluster|addslotsrange", "cluster|bumpepoch",
       "cluster|count-failure-reports", "cluster|delslots", "cluster|delslotsrange",
       "cluster|failover", "cluster|flushslots", "cluster|forget", "cluster|meet",
@@ -342,21 +343,22 @@ inline bool is_only_in_redis(std::string_view name, CommandTable commands) {
   // clang-format on
   const Command* parent = find_command(commands, name.substr(0, name.find('|')));
   const bool is_help =
-      parent != nullptr && !parent->subcommands.empty() && name_after_bar(name) == "help";
-  return is_help || std::ranges::count(kNames, name) != 0 || name.starts_with("debug|");
+      parent != nullptr && !parent->subcommands.empty() && strip_parent_command(name) == "help";
+  return is_help || std::ranges::count(kRedisOnlyCommands, name) != 0 || name.starts_with("debug|");
 }
 
 // Validates the command or category name in an ACL rule. `allows` is true for a "+" rule. Returns
 // an error text, or "" if the name is valid.
 inline std::string_view rule_name_error(std::string_view name, bool allows, CommandTable commands) {
   if (name.starts_with('@')) {
-    const bool exists = std::ranges::find(kCategories, name) != kCategories.end();
+    const bool exists = std::ranges::find(kAclCategories, name) != kAclCategories.end();
     return exists || name == "@all" ? std::string_view() : acl::kUnknownCommandError;
   }
   const std::size_t bar = name.rfind('|');
-  if (find_full_name(commands, name) != nullptr || is_only_in_redis(name, commands)) return {};
+  if (find_by_full_name(commands, name) != nullptr || is_redis_only_command(name, commands))
+    return {};
   if (!allows || bar == name.npos) return acl::kUnknownCommandError;
-  const Command* command = find_full_name(commands, name.substr(0, bar));
+  const Command* command = find_by_full_name(commands, name.substr(0, bar));
   if (command == nullptr) return acl::kUnknownCommandError;
   if (name.find('|') != bar) return "Allowing first-arg of a subcommand is not supported";
   if (bar + 1 == name.size()) return "Syntax error";
@@ -367,7 +369,7 @@ inline std::string_view rule_name_error(std::string_view name, bool allows, Comm
 
 // Returns a check for ACL rules that accepts the names of `commands` and of all categories. For a
 // command without subcommands, it also accepts a first argument, as in "+select|0".
-[[nodiscard]] inline acl::NameCheck acl_name_check(CommandTable commands) {
+[[nodiscard]] inline acl::NameCheck make_acl_name_check(CommandTable commands) {
   return [commands](std::string_view name, bool allows) {
     return permissions_detail::rule_name_error(name, allows, commands);
   };
@@ -382,7 +384,7 @@ inline Permissions::CompiledSelector::CompiledSelector(acl::Selector selector,
   permissions_detail::for_each_command(commands, [&](const Command& command) {
     set_allowed(command, selector_.allows_commands_by_default);
   });
-  for (const std::string& rule : selector_.commands) apply_rule(rule, commands);
+  for (const std::string& rule : selector_.command_rules) apply_rule(rule, commands);
 }
 
 inline void Permissions::CompiledSelector::set_allowed(const Command& command, bool is_allowed) {
@@ -404,7 +406,7 @@ inline void Permissions::CompiledSelector::apply_rule(std::string_view rule,
       if (is_in_category(command, name)) set_allowed(command, allows);
     });
   }
-  if (const Command* command = find_full_name(commands, name)) {
+  if (const Command* command = find_by_full_name(commands, name)) {
     set_allowed(*command, allows);
     for (const Command& subcommand : command->subcommands) set_allowed(subcommand, allows);
     return;
@@ -430,8 +432,9 @@ inline bool Permissions::CompiledSelector::may_run(const Command& command, Args 
 inline bool Permissions::CompiledSelector::may_use_key(std::string_view key,
                                                        const KeyAccess& access,
                                                        GlobMatcher& glob) const {
-  return std::ranges::any_of(selector_.keys, [&](const acl::KeyPattern& allowed) {
-    const bool has_access = (allowed.reads || !access.reads) && (allowed.writes || !access.writes);
+  return std::ranges::any_of(selector_.key_patterns, [&](const acl::KeyPattern& allowed) {
+    const bool has_access =
+        (allowed.allows_read || !access.reads) && (allowed.allows_write || !access.writes);
     if (!has_access) return false;
     return access.is_pattern ? allowed.pattern == "*" : glob.matches(allowed.pattern, key);
   });
@@ -443,27 +446,27 @@ inline bool Permissions::CompiledSelector::may_use_channel(std::string_view chan
                                                            bool is_pattern,
                                                            GlobMatcher& glob) const {
   if (selector_.has_all_channels) return true;
-  return std::ranges::any_of(selector_.channels, [&](const std::string& allowed) {
+  return std::ranges::any_of(selector_.channel_patterns, [&](const std::string& allowed) {
     return is_pattern ? allowed == channel : glob.matches(allowed, channel);
   });
 }
 
-inline Verdict Permissions::CompiledSelector::check(const Command& command, Args args,
-                                                    GlobMatcher& glob) const {
-  if (!may_run(command, args)) return {Denial::kCommand, 0};
-  Verdict verdict;
+inline AclCheckResult Permissions::CompiledSelector::check(const Command& command, Args args,
+                                                           GlobMatcher& glob) const {
+  if (!may_run(command, args)) return {DenialReason::kCommand, 0};
+  AclCheckResult verdict;
   if (!selector_.has_all_keys) {
     for_each_key_access(command, args, [&](std::size_t position, const KeyAccess& access) {
       if (may_use_key(args[position], access, glob)) return true;
-      verdict = {Denial::kKey, position};
+      verdict = {DenialReason::kKey, position};
       return false;
     });
   }
   if (selector_.has_all_channels || !verdict.is_allowed()) return verdict;
   const permissions_detail::ChannelArguments channels =
-      permissions_detail::channels_of(command, args);
+      permissions_detail::channel_arguments_of(command, args);
   for (std::size_t i = channels.first; i < std::min(channels.end, args.size()); ++i) {
-    if (!may_use_channel(args[i], channels.are_patterns, glob)) return {Denial::kChannel, i};
+    if (!may_use_channel(args[i], channels.are_patterns, glob)) return {DenialReason::kChannel, i};
   }
   return verdict;
 }
@@ -473,43 +476,44 @@ inline Verdict Permissions::CompiledSelector::check(const Command& command, Args
 namespace script_commands {
 
 // The permissions of a restricted user, against which the commands of a script are checked.
-class ScriptUser {
+class ScriptPermissions {
  public:
-  // Parses `permissions`, a result of Permissions::text(). If it is damaged, nothing is allowed.
-  ScriptUser(std::string_view permissions, CommandTable commands)
-      : permissions_(parse(permissions, commands)), commands_(commands) {}
+  // Parses `permissions`, a result of Permissions::rules_text(). If it is damaged, nothing is allowed.
+  ScriptPermissions(std::string_view permissions, CommandTable commands)
+      : permissions_(parse_or_deny_all(permissions, commands)), commands_(commands) {}
 
   // Returns the error text if the user may not run the command with these arguments, else "".
-  [[nodiscard]] std::string_view refusal(const Command& command, Args args) const {
-    return text_of(permissions_.check(command, args, work_bytes_).denial);
+  [[nodiscard]] std::string_view permission_error(const Command& command, Args args) const {
+    return denial_error_text(permissions_.check(command, args, work_bytes_).denial);
   }
   // Returns the work spent on permission checks, and resets that counter.
   [[nodiscard]] std::uint64_t take_work_bytes() const { return std::exchange(work_bytes_, 0); }
   // Returns the error text if the user may not run `args`, else "". args[0] must be a known
   // command.
-  [[nodiscard]] std::string_view refusal(Args args) const {
-    return refusal(*find_command(commands_, args[0]), args);
+  [[nodiscard]] std::string_view permission_error(Args args) const {
+    return permission_error(*find_command(commands_, args[0]), args);
   }
 
   // Returns the error text for `denial`, or "" if nothing was denied. The texts match those of
   // Redis, but omit the user's name, which a log entry does not contain.
-  [[nodiscard]] static std::string_view text_of(Denial denial) {
+  [[nodiscard]] static std::string_view denial_error_text(DenialReason denial) {
     switch (denial) {
-      case Denial::kNothing:
+      case DenialReason::kNone:
         return {};
-      case Denial::kCommand:
+      case DenialReason::kCommand:
         return "ERR ACL failure in script: User has no permissions to run this command";
-      case Denial::kKey:
+      case DenialReason::kKey:
         return "ERR ACL failure in script: No permissions to access a key";
-      case Denial::kChannel:
+      case DenialReason::kChannel:
         return "ERR ACL failure in script: No permissions to access a channel";
     }
     return {};
   }
 
  private:
-  [[nodiscard]] static Permissions parse(std::string_view permissions, CommandTable commands) {
-    std::optional<Permissions> parsed = Permissions::from_text(permissions, commands);
+  [[nodiscard]] static Permissions parse_or_deny_all(std::string_view permissions,
+                                                     CommandTable commands) {
+    std::optional<Permissions> parsed = Permissions::from_rules_text(permissions, commands);
     return parsed ? *std::move(parsed) : Permissions({acl::Selector{}}, commands);
   }
   Permissions permissions_;
@@ -518,22 +522,23 @@ class ScriptUser {
   mutable std::uint64_t work_bytes_ = 0;
 };
 
-// Returns the ACL denial that a script's error text reports, or kNothing for any other error.
-[[nodiscard]] inline Denial denial_from_error(std::string_view error) {
-  for (const Denial denial : {Denial::kCommand, Denial::kKey, Denial::kChannel}) {
-    if (error.starts_with(ScriptUser::text_of(denial))) return denial;
+// Returns the ACL denial that a script's error text reports, or kNone for any other error.
+[[nodiscard]] inline DenialReason denial_from_error(std::string_view error) {
+  for (const DenialReason denial :
+       {DenialReason::kCommand, DenialReason::kKey, DenialReason::kChannel}) {
+    if (error.starts_with(ScriptPermissions::denial_error_text(denial))) return denial;
   }
-  return Denial::kNothing;
+  return DenialReason::kNone;
 }
 
-// Returns the ScriptUser for `permissions`, or null if `permissions` is empty, which means
-// unrestricted. The result is valid until this thread calls script_user() again.
-[[nodiscard]] inline const ScriptUser* script_user(std::string_view permissions,
-                                                   CommandTable commands) {
+// Returns the ScriptPermissions for `permissions`, or null if `permissions` is empty, which means
+// unrestricted. The result is valid until this thread calls cached_script_permissions() again.
+[[nodiscard]] inline const ScriptPermissions* cached_script_permissions(
+    std::string_view permissions, CommandTable commands) {
   thread_local std::string text;
   // The command table for which the cached user `last` was built.
   thread_local const Command* table = nullptr;
-  thread_local std::optional<ScriptUser> last;
+  thread_local std::optional<ScriptPermissions> last;
   if (permissions.empty()) return nullptr;
   if (!last || text != permissions || table != commands.data()) {
     last.emplace(permissions, commands);

@@ -2,7 +2,7 @@
 // seshat/kv/replicated_store.hpp - the interface through which commands access the replicated keys.
 //
 //   propose() ──> log entry ──> applied by every replica ──> Waiter::done(outcome)
-//   read()    ──> this node may serve the read           ──> Waiter::readable(): look at cached()
+//   read()    ──> this node may serve the read           ──> Waiter::can_read_now(): look at cached_rows()
 //
 // node/client_store.hpp implements this interface over Raft and RocksDB; tests implement it in memory.
 //
@@ -31,26 +31,26 @@ namespace seshat {
 // Identifies a write in flight, so that later reads of the same connection can wait for it. A write
 // that this node proposed has a log index. A write that was forwarded to the leader has a
 // forwarding id instead. A refused write has neither.
-struct WriteMark {
+struct WriteTicket {
   Index index;
   std::uint64_t forwarded_id = 0;
 
   [[nodiscard]] bool was_refused() const { return index == Index{} && forwarded_id == 0; }
-  friend bool operator==(const WriteMark&, const WriteMark&) = default;
+  friend bool operator==(const WriteTicket&, const WriteTicket&) = default;
 };
 
 // A backup that has begun: its id for further calls, and its metadata.
-struct BackupStart {
+struct StartedBackup {
   std::uint64_t id = 0;
-  backup::Info info;
+  backup::BackupInfo info;
 };
 
 // The status of BGSAVE, which writes an RDB file on this node.
 struct SaveStatus {
   bool is_running = false;
   std::uint64_t last_saved_at_secs = 0;  // Unix time of the last save; initially the start time
-  std::string problem = {};              // why the last save failed; empty if it succeeded
-  std::uint64_t began_ms = 0;            // start of the latest save, by ServerControl::now_ms()
+  std::string last_error = {};           // why the last save failed; empty if it succeeded
+  std::uint64_t started_at_ms = 0;       // start of the latest save, by ServerControl::now_ms()
   std::optional<std::uint64_t> last_duration_ms = {};  // nullopt: no save has ended yet
 };
 
@@ -59,7 +59,7 @@ class RemoteReader {
  public:
   // Executes the read in `body` and passes the result to `waiter` as Outcome::reply. The caller has
   // already waited until the group's state is recent enough.
-  virtual void answer(GroupId group, const std::string& body, Waiter& waiter) = 0;
+  virtual void execute_read(GroupId group, const std::string& body, Waiter& waiter) = 0;
 
  protected:
   ~RemoteReader() = default;
@@ -67,28 +67,28 @@ class RemoteReader {
 
 // Returns a process-wide, default-constructed T, for use where a reference needs a fallback.
 template <class T>
-T& shared_default() {
+T& default_instance() {
   static T object;
   return object;
 }
 
 // Reports of the keys that applied entries have changed (node/shard_reports.hpp).
-class KeyReports {
+class KeyChangeReports {
  public:
-  virtual ~KeyReports() = default;
+  virtual ~KeyChangeReports() = default;
   // Starts collecting the keys that gain elements, which wake blocked clients. Returns false if the
   // entries that are being applied right now will be missed.
-  [[nodiscard]] virtual bool report_gained_keys(GroupId group) = 0;
+  [[nodiscard]] virtual bool start_tracking_ready_keys(GroupId group) = 0;
   // Returns and clears the collected keys that have gained elements.
-  [[nodiscard]] virtual GainedKeys take_gained_keys(GroupId group) = 0;
+  [[nodiscard]] virtual ReadyKeys take_ready_keys(GroupId group) = 0;
   // Starts collecting changed keys, for client-side caches. Returns false if the entries that are
   // being applied right now will be missed.
-  [[nodiscard]] virtual bool report_changed_keys(GroupId group) = 0;
+  [[nodiscard]] virtual bool start_tracking_changed_keys(GroupId group) = 0;
   // Returns and clears the collected changed keys. While this node is partitioned or lags far
   // behind, the result repeatedly says that any key may have changed.
   [[nodiscard]] virtual ChangedKeys take_changed_keys(GroupId group) = 0;
   // Stops collecting changed keys.
-  virtual void ignore_changed_keys(GroupId group) = 0;
+  virtual void stop_tracking_changed_keys(GroupId group) = 0;
 };
 
 // The interface for reading backups (node/backups.hpp). Each `done` is called once, on the event
@@ -97,13 +97,14 @@ class BackupSource {
  public:
   virtual ~BackupSource() = default;
   // Starts a backup that contains every write acknowledged before this call.
-  virtual void begin(const std::function<void(Result<BackupStart>)>& done) = 0;
+  virtual void begin_backup(const std::function<void(Result<StartedBackup>)>& done) = 0;
   // Passes the next records (backup/record.hpp) to `done`, or an empty string at the end.
-  virtual void read(std::uint64_t id, const std::function<void(Result<std::string>)>& done) = 0;
+  virtual void read_next_records(std::uint64_t id,
+                                 const std::function<void(Result<std::string>)>& done) = 0;
   // Lets read() return the ACL users, too. Call it before the first read().
   virtual void include_users(std::uint64_t id) = 0;
   // Ends the backup `id`, and releases its snapshots.
-  virtual void end(std::uint64_t id) = 0;
+  virtual void end_backup(std::uint64_t id) = 0;
 };
 
 // The interface through which commands read and write the replicated keys.
@@ -113,72 +114,74 @@ class ReplicatedStore {
   // Returns the routing table. The reference stays valid: a new shard map updates the table in
   // place.
   [[nodiscard]] virtual const RoutingTable& routing() const = 0;
-  [[nodiscard]] virtual KeyReports& reports() = 0;
+  [[nodiscard]] virtual KeyChangeReports& key_change_reports() = 0;
   [[nodiscard]] virtual BackupSource& backups() = 0;
   // Returns whether this node leads the group, or nullopt if no leader is known.
-  [[nodiscard]] virtual std::optional<bool> leads(GroupId group) const = 0;
+  [[nodiscard]] virtual std::optional<bool> is_leader_of(GroupId group) const = 0;
   // Returns whether a Redis Cluster client whose slot map is `ms` old may believe that this node is
   // the master of the shard, although another node leads it.
-  [[nodiscard]] virtual bool was_master(GroupId group, std::uint64_t ms) const = 0;
+  [[nodiscard]] virtual bool was_master_within(GroupId group, std::uint64_t ms) const = 0;
   // Returns a number that changes each time this node gains a replica of the group, or 0 while it
-  // has no replica. Without a replica, cached() and read_from_disk() find no keys, and reads must
+  // has no replica. Without a replica, cached_rows() and read_from_disk() find no keys, and reads must
   // use read_remotely().
-  [[nodiscard]] virtual std::uint64_t replica_number(GroupId group) const = 0;
+  [[nodiscard]] virtual std::uint64_t replica_generation(GroupId group) const = 0;
   // Runs a read on the group's leader. `body` is the encoded request for the leader's RemoteReader,
   // and waiter.done() gets the reply.
-  virtual void read_remotely(GroupId group, WriteMark after, std::string body, Waiter& waiter) = 0;
+  virtual void read_remotely(GroupId group, WriteTicket after, std::string body,
+                             Waiter& waiter) = 0;
   // Returns whether requests wait for this group to elect a leader (LocalNode::check_pending_elections).
   [[nodiscard]] virtual bool awaits_leader(GroupId group) const = 0;
   // Proposes the operation with the leader's timestamp, or forwards it to the leader; see
   // Replica::propose.
-  virtual WriteMark propose(GroupId group, Operation operation, Waiter& waiter) = 0;
+  virtual WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) = 0;
   // Proposes an operation that has keys in several shards (node/coordinator.hpp).
   virtual void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                                    Waiter& waiter) = 0;
   // Returns the two-phase commit entry that reads must wait for after propose_multi_shard().
-  [[nodiscard]] virtual WriteMark last_commit_step(GroupId group) const = 0;
+  [[nodiscard]] virtual WriteTicket last_commit_step(GroupId group) const = 0;
   // Returns the shard's guard: the record of which keys it owns and which of them are locked.
-  [[nodiscard]] virtual const SharedGuard& guard(GroupId group) const = 0;
+  [[nodiscard]] virtual const PublishedAccessState& access_state(GroupId group) const = 0;
   // Runs `work` when the shard map changes, when the group's leader, key locks or key ownership
   // change, or at the next tick.
-  virtual void await_change(GroupId group, std::function<void()> work) = 0;
+  virtual void run_on_shard_change(GroupId group, std::function<void()> work) = 0;
   // Returns the slots that have recently moved to another shard. Redis Cluster clients may still
   // believe that this node is their master.
-  [[nodiscard]] virtual KeyUnits former_slots() const = 0;
+  [[nodiscard]] virtual KeyUnits recently_moved_slots() const = 0;
 
   // Returns whether this node may serve a read now (see Replica). `read_only` means that the client
   // sent READONLY, so a follower may serve the read.
-  [[nodiscard]] virtual bool readable(GroupId group, WriteMark after, bool read_only) = 0;
+  [[nodiscard]] virtual bool can_read_now(GroupId group, WriteTicket after, bool read_only) = 0;
   // Notifies `waiter` as soon as this node may serve a read that follows the write `after`.
-  virtual void read(GroupId group, WriteMark after, bool read_only, Waiter& waiter) = 0;
+  virtual void notify_when_readable(GroupId group, WriteTicket after, bool read_only,
+                                    Waiter& waiter) = 0;
   // Returns whether this node forwards requests to the leader instead of redirecting the client.
   // `follows_moved` means that the client understands MOVED.
-  [[nodiscard]] virtual bool forwards(bool follows_moved) const = 0;
+  [[nodiscard]] virtual bool forwards_to_leader(bool follows_moved) const = 0;
   // Returns whether a client's write to `group` would be redirected to another node.
-  [[nodiscard]] virtual bool redirects(GroupId group, bool follows_moved) const = 0;
+  [[nodiscard]] virtual bool would_redirect_write(GroupId group, bool follows_moved) const = 0;
   // Returns the ACL users that applied entries have changed since the last call.
   [[nodiscard]] virtual ChangedUsers take_changed_users() = 0;
   // Returns whether this node knows the cluster's ACL users. A new node knows them once it has
   // caught up with the log for the first time.
   [[nodiscard]] virtual bool has_cluster_users() = 0;
   // Returns the group's rows in memory. Lookups return kNotInMemory instead of reading the disk.
-  [[nodiscard]] virtual const OrderedMap& cached(GroupId group) const = 0;
+  [[nodiscard]] virtual const OrderedMap& cached_rows(GroupId group) const = 0;
   // Returns the internal number of each database, which is part of its row keys. Any thread may use
   // the result.
-  [[nodiscard]] virtual const DatabaseNumbers& databases(GroupId group) const = 0;
+  [[nodiscard]] virtual const DatabaseStorageNumbers& database_numbers(GroupId group) const = 0;
   // Returns the access times of keys for OBJECT IDLETIME, or null if they are not recorded. Any
   // thread may use the result.
-  [[nodiscard]] virtual KeyUses* key_uses(GroupId group) = 0;
+  [[nodiscard]] virtual KeyAccessTimes* key_access_times(GroupId group) = 0;
   // Runs `work` on the thread pool, where lookups may wait for the disk.
-  virtual void read_from_disk(GroupId group, DiskRead how,
+  virtual void read_from_disk(GroupId group, DiskReadKind how,
                               std::function<void(const OrderedMap&)> work) = 0;
   // Returns the times by which a read of this group decides whether a key has expired. `read_only`
   // means that the client sent READONLY.
-  [[nodiscard]] virtual ReadTimes times(GroupId group, bool read_only) const = 0;
+  [[nodiscard]] virtual ReadTimes read_times(GroupId group, bool read_only) const = 0;
   // Returns the cluster's version, as far as this node knows it. It never decreases.
   [[nodiscard]] virtual ClusterVersion cluster_version() const = 0;
   // Returns whether every node of the cluster can run scripts.
-  [[nodiscard]] virtual bool all_have_lua() const = 0;
+  [[nodiscard]] virtual bool all_nodes_have_lua() const = 0;
   // Runs `work` on the event loop. Any thread may call it.
   virtual void post(std::function<void()> work) = 0;
   // Returns the error text for a refused request to `group`. The text redirects the client only if
@@ -187,17 +190,17 @@ class ReplicatedStore {
                                                  Refusal refusal, bool by_tls) const = 0;
   // Returns whether the group lacks disk space: fewer than a majority of its replicas have room for
   // more data.
-  [[nodiscard]] virtual bool disk_is_full(GroupId group) const = 0;
+  [[nodiscard]] virtual bool is_disk_full(GroupId group) const = 0;
   // Returns true if writes to the group must pause: uncommitted writes fill the memory of its log,
   // or too many forwarded writes wait for the leader. Further writes then stay in the input buffers
-  // of their connections until Connection::pause_changed() is called.
-  [[nodiscard]] virtual bool pause_if_full(GroupId group) = 0;
+  // of their connections until Connection::on_pause_changed() is called.
+  [[nodiscard]] virtual bool pause_if_backlog_full(GroupId group) = 0;
   // Returns true if a request that depends on the cluster's version must pause, because the cluster
   // is new and its version is about to rise.
-  [[nodiscard]] virtual bool pause_for_version() = 0;
+  [[nodiscard]] virtual bool pause_if_version_pending() = 0;
   // Sends an administrative request to the node that can execute it. `done` is called exactly once,
   // on the event loop, perhaps before this function returns.
-  virtual void administer(AdminRequest request, std::function<void(CallReply)> done) = 0;
+  virtual void send_admin_request(AdminRequest request, std::function<void(CallReply)> done) = 0;
 
   // Returns whether the cluster also has an SQL database, which needs a backup of its own.
   [[nodiscard]] virtual bool has_sql() const = 0;

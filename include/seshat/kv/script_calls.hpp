@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/script_calls.hpp - the commands that scripts know, and those of them that need no keys.
 //
-//   kv::commands()   GET, SET, ...                          ─┬─> known_commands()
+//   kv::commands()   GET, SET, ...                          ─┬─> commands_for_scripts()
 //   kKeylessCommands   PING, ECHO, COMMAND, TIME, SELECT, ... ─┘
 //
 // Every replica runs a script, so a command may only return what is the same on all of them. The
@@ -27,28 +27,28 @@
 namespace seshat::script_commands {
 
 // The flags that COMMAND, ECHO and SELECT have in common.
-inline constexpr std::uint32_t kServerInfoFlags = kLoading | kStale | kConnectionCategory;
+inline constexpr std::uint32_t kConnectionCommandFlags = kLoading | kStale | kConnectionCategory;
 inline constexpr std::uint32_t kPublishFlags = kPubSub | kLoading | kStale | kFast;
 
 // clang-format off
-inline constexpr auto kClusterCommands = in_group("cluster", std::to_array<Command>({
+inline constexpr auto kClusterCommands = with_default_group("cluster", std::to_array<Command>({
     {.name = "cluster|keyslot", .arity = 3, .flags = kStale},
 }));
-inline constexpr auto kCommandSubcommands = in_group("server", std::to_array<Command>({
-    {.name = "command|count", .arity = 2, .flags = kServerInfoFlags},
-    {.name = "command|getkeys", .arity = -3, .flags = kServerInfoFlags},
-    {.name = "command|getkeysandflags", .arity = -3, .flags = kServerInfoFlags},
-    {.name = "command|info", .arity = -2, .flags = kServerInfoFlags},
-    {.name = "command|list", .arity = -2, .flags = kServerInfoFlags},
+inline constexpr auto kCommandSubcommands = with_default_group("server", std::to_array<Command>({
+    {.name = "command|count", .arity = 2, .flags = kConnectionCommandFlags},
+    {.name = "command|getkeys", .arity = -3, .flags = kConnectionCommandFlags},
+    {.name = "command|getkeysandflags", .arity = -3, .flags = kConnectionCommandFlags},
+    {.name = "command|info", .arity = -2, .flags = kConnectionCommandFlags},
+    {.name = "command|list", .arity = -2, .flags = kConnectionCommandFlags},
 }));
 inline constexpr auto kKeylessCommands = std::to_array<Command>({
     {.name = "cluster", .arity = -2, .group = "cluster", .subcommands = kClusterCommands},
-    {.name = "command", .arity = -1, .flags = kServerInfoFlags, .group = "server",
+    {.name = "command", .arity = -1, .flags = kConnectionCommandFlags, .group = "server",
      .kind = CommandKind::kLocal, .subcommands = kCommandSubcommands},
-    {.name = "echo", .arity = 2, .flags = kServerInfoFlags | kFast, .group = "connection"},
+    {.name = "echo", .arity = 2, .flags = kConnectionCommandFlags | kFast, .group = "connection"},
     {.name = "ping", .arity = -1, .flags = kConnectionCategory | kFast, .group = "connection"},
     {.name = "publish", .arity = 3, .flags = kPublishFlags, .group = "pubsub"},
-    {.name = "select", .arity = 2, .flags = kServerInfoFlags | kFast, .group = "connection"},
+    {.name = "select", .arity = 2, .flags = kConnectionCommandFlags | kFast, .group = "connection"},
     {.name = "spublish", .arity = 3, .flags = kPublishFlags, .keys = {1, 1, 1, "not_key"},
      .group = "pubsub"},
     {.name = "time", .arity = 1, .flags = kLoading | kStale | kFast, .group = "server"},
@@ -60,7 +60,7 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
 // clang-format on
 
 // Returns the commands that scripts see in a cluster of this version.
-[[nodiscard]] inline const CommandIndex& known_commands(ClusterVersion version) {
+[[nodiscard]] inline const CommandIndex& commands_for_scripts(ClusterVersion version) {
   static const auto kIndexes = [] {
     std::deque<CommandIndex> indexes;
     const std::initializer_list<CommandTable> tables = {kv::commands(), kKeylessCommands};
@@ -71,7 +71,7 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
   return kIndexes[static_cast<std::size_t>(version)];
 }
 
-// Returns the error text for a script's call of a command that is not in known_commands().
+// Returns the error text for a script's call of a command that is not in commands_for_scripts().
 [[nodiscard]] inline std::string_view unknown_command_error(Args args) {
   if (equals_ignoring_case(args[0], "info") || equals_ignoring_case(args[0], "cluster")) {
     return "ERR This Redis command is not allowed from script: every node runs the script, and "
@@ -86,16 +86,16 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
 
 // Returns whether `user` may run the command, for redis.acl_check_cmd(). Returns nullopt if the
 // command is unknown. A null `user` may do everything.
-[[nodiscard]] inline std::optional<bool> is_permitted(const CommandIndex& known, Args args,
-                                                      const ScriptUser* user) {
+[[nodiscard]] inline std::optional<bool> is_permitted_by_acl(const CommandIndex& known, Args args,
+                                                             const ScriptPermissions* user) {
   const Command* const command = known.find(args);
   if (command == nullptr) return std::nullopt;
-  return user == nullptr || user->refusal(*command, args).empty();
+  return user == nullptr || user->permission_error(*command, args).empty();
 }
 
 // Returns the extra cost of a script's call of COMMAND, in steps (Lua instructions). The cost grows
 // with the number of commands that COMMAND inspects. Returns 0 for any other command.
-[[nodiscard]] inline std::uint64_t command_info_steps(const CommandIndex& known, Args args) {
+[[nodiscard]] inline std::uint64_t command_info_cost_steps(const CommandIndex& known, Args args) {
   constexpr std::uint64_t kStepsPerCommand = 400;
   constexpr std::uint64_t kStepsPerByteOfPattern = 4;
   if (!equals_ignoring_case(args[0], "command")) return 0;
@@ -108,7 +108,7 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
 
 // Answers a script's call of a command that uses no keys, such as PING. TIME replies `now_ms`. The
 // caller must handle SELECT, PUBLISH and SPUBLISH itself.
-inline void answer_without_keys(const CommandIndex& known, const Command& command, Args args,
+inline void run_keyless_command(const CommandIndex& known, const Command& command, Args args,
                                 std::uint64_t now_ms, resp::Writer& reply) {
   const CommandTable all = known.all();
   const std::string_view name = command.short_name;
@@ -119,7 +119,7 @@ inline void answer_without_keys(const CommandIndex& known, const Command& comman
   }
   if (name == "ping" && args.size() == 1) return reply.simple_string("PONG");
   if (name == "ping" || name == "echo") {
-    return args.size() == 2 ? reply.bulk(args[1]) : reply.error(wrong_arity_text(name));
+    return args.size() == 2 ? reply.bulk(args[1]) : reply.error(wrong_arity_error(name));
   }
   // WAIT and WAITAOF reply 0. As in Redis, a script can't block, and its writes are not complete on
   // any node yet.
@@ -131,7 +131,7 @@ inline void answer_without_keys(const CommandIndex& known, const Command& comman
   if (name == "getkeysandflags") return command_info::get_keys_and_flags(all, args, reply);
   if (name == "info") return command_info::info(all, args, reply);
   if (name == "list") return command_info::list(all, args, reply);
-  command_info::all(all, args, reply);
+  command_info::describe_all_commands(all, args, reply);
 }
 
 }  // namespace seshat::script_commands

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/script_runs.hpp - runs a script: as a read, or for a log entry.
 //
-//   EVAL, EVAL_RO ──> answer() ──> kFound:       the reply was appended
+//   EVAL, EVAL_RO ──> run_script_as_read() ──> kFound:       the reply was appended
 //                              ├─> kNotInMemory: it needs the disk, or longer; try another thread
 //                              └─> kAbsent:      it wants to write; propose a log entry
 //
-//   log entry ──> run_script() ──> script::Interpreter ──> redis.call() ──> LogEntryCallHandler
+//   log entry ──> run_script_for_entry() ──> script::Interpreter ──> redis.call() ──> LogEntryCallHandler
 //                                                             kv::apply_command() <──┘
 //
 // The first command that writes ends a read, and the interpreter remembers that the script writes.
@@ -49,21 +49,22 @@
 
 namespace seshat::script_commands {
 
-inline constexpr std::string_view kUnknownScript = "NOSCRIPT No matching script. Please use EVAL.";
+inline constexpr std::string_view kUnknownScriptError =
+    "NOSCRIPT No matching script. Please use EVAL.";
 
 // The parsed shebang line of a script, such as "#!lua flags=no-writes".
-struct Header {
+struct ParsedShebang {
   std::string_view source;   // the script after the shebang, starting with its newline
-  std::uint32_t flags = 0;   // bits for the shebang's flags; see script::kFunctionFlags
+  std::uint32_t flags = 0;   // bits for the shebang's flags; see script::kFunctionFlagNames
   std::string problem = {};  // error text if the script is invalid, else empty
 };
 
-inline void parse_shebang_flags(std::string_view flags, Header& header) {
+inline void parse_shebang_flags(std::string_view flags, ParsedShebang& header) {
   while (!flags.empty() && header.problem.empty()) {
     const std::string_view flag = flags.substr(0, flags.find(','));
     flags.remove_prefix(std::min(flag.size() + 1, flags.size()));
-    header.flags |= script::function_flag(flag);
-    if (script::function_flag(flag) == 0) {
+    header.flags |= script::parse_function_flag(flag);
+    if (script::parse_function_flag(flag) == 0) {
       header.problem = "ERR Unexpected flag in script shebang: " + std::string(flag);
     }
   }
@@ -71,13 +72,13 @@ inline void parse_shebang_flags(std::string_view flags, Header& header) {
 
 // The size limit for a script. It bounds the time that the event loop spends on the SHA-1.
 inline constexpr std::size_t kMaxScriptBytes = 1 << 20;
-inline constexpr std::string_view kScriptTooLarge =
+inline constexpr std::string_view kScriptTooLargeError =
     "ERR the script is larger than 1 MB; pass data as arguments instead";
 
 // Checks the size of a script, and parses its optional shebang line ("#!lua flags=...").
-inline Header read_header(std::string_view body) {
-  Header header{body};
-  if (body.size() > kMaxScriptBytes) return {body, 0, std::string(kScriptTooLarge)};
+inline ParsedShebang parse_shebang(std::string_view body) {
+  ParsedShebang header{body};
+  if (body.size() > kMaxScriptBytes) return {body, 0, std::string(kScriptTooLargeError)};
   if (!body.starts_with("#!")) return header;
   const std::size_t end = body.find('\n');
   if (end == body.npos) return {body, 0, "ERR Invalid script shebang"};
@@ -104,13 +105,13 @@ inline Header read_header(std::string_view body) {
 }
 
 // The position of the first key in "EVAL script numkeys key ... arg ...".
-inline constexpr std::size_t kFirstKey = 3;
+inline constexpr std::size_t kFirstKeyPosition = 3;
 
 // Returns the error text if the numkeys argument is invalid, else "".
-inline std::string_view key_count_error(Args args) {
-  const auto count = resp::parse_integer(args[kFirstKey - 1]);
+inline std::string_view numkeys_error(Args args) {
+  const auto count = resp::parse_integer(args[kFirstKeyPosition - 1]);
   if (!count) return "ERR value is not an integer or out of range";
-  if (*count > static_cast<std::int64_t>(args.size() - kFirstKey)) {
+  if (*count > static_cast<std::int64_t>(args.size() - kFirstKeyPosition)) {
     return "ERR Number of keys can't be greater than number of args";
   }
   return *count < 0 ? "ERR Number of keys can't be negative" : "";
@@ -126,7 +127,7 @@ inline std::string_view key_count_error(Args args) {
 }
 
 // Writes an error reply and returns kFound, which a read command returns when it has replied.
-inline Lookup refuse(resp::Writer& reply, std::string_view text) {
+inline Lookup reply_with_error(resp::Writer& reply, std::string_view text) {
   reply.error(text);
   return Lookup::kFound;
 }
@@ -144,21 +145,21 @@ inline Lookup refuse(resp::Writer& reply, std::string_view text) {
 inline constexpr std::int64_t kMaxEventLoopSteps = 500'000;
 
 // Returns this thread's interpreter, set to follow the rules of `version`.
-inline script::Interpreter& interpreter(ClusterVersion version = ClusterVersion::kNewest) {
+inline script::Interpreter& thread_interpreter(ClusterVersion version = ClusterVersion::kNewest) {
   thread_local script::Interpreter lua;
-  lua.set_version(version);
+  lua.set_cluster_version(version);
   return lua;
 }
 
 // Returns the RESP error reply if the script can't run, else "". Does not compile the script,
 // because that can take too long for the event loop.
-inline std::string script_error_reply(std::string_view body) {
+inline std::string precheck_error_reply(std::string_view body) {
   std::string error;
   resp::Writer reply(error, resp::Protocol::kResp3);
-  const Header header = read_header(body);
-  script::Interpreter& lua = interpreter();
-  if (!lua.problem().empty()) {
-    reply.error("ERR scripts can't run here: " + std::string(lua.problem()));
+  const ParsedShebang header = parse_shebang(body);
+  script::Interpreter& lua = thread_interpreter();
+  if (!lua.init_error().empty()) {
+    reply.error("ERR scripts can't run here: " + std::string(lua.init_error()));
   } else if (!header.problem.empty()) {
     reply.error(header.problem);
   }
@@ -175,30 +176,31 @@ inline std::string script_error_reply(std::string_view body) {
 
 // Returns the error text if a script may not run this PUBLISH or SPUBLISH, else "".
 [[nodiscard]] inline std::string_view publish_error(Args args, bool is_read_only,
-                                                    const ScriptUser* user) {
+                                                    const ScriptPermissions* user) {
   if (args.size() != 3) return "ERR Wrong number of args calling Redis command from script";
-  if (args[1].size() > kMaxChannelBytes) return kChannelTooLarge;
-  const std::string_view denial = user == nullptr ? "" : user->refusal(args);
+  if (args[1].size() > kMaxChannelBytes) return kChannelTooLargeError;
+  const std::string_view denial = user == nullptr ? "" : user->permission_error(args);
   if (!denial.empty()) return denial;
   return is_read_only ? "ERR Write commands are not allowed from read-only scripts." : "";
 }
 
 // Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply. Any
-// database below kDatabases is accepted, whatever this node's settings say, because all replicas
+// database below kStandardDatabaseCount is accepted, whatever this node's settings say, because all replicas
 // must agree. In a cluster with many shards, only the `current` database is accepted.
-[[nodiscard]] inline std::optional<std::uint32_t> answer_select(Args args, const ScriptUser* user,
-                                                                KeyScope scope,
-                                                                std::uint32_t current,
-                                                                resp::Writer& reply) {
-  const auto database = arguments::parse_database(args[1]);
-  const std::string_view denial = user == nullptr ? "" : user->refusal(args);
+[[nodiscard]] inline std::optional<std::uint32_t> run_select(Args args,
+                                                             const ScriptPermissions* user,
+                                                             KeyScope scope, std::uint32_t current,
+                                                             resp::Writer& reply) {
+  const auto database = arguments::parse_database_index(args[1]);
+  const std::string_view denial = user == nullptr ? "" : user->permission_error(args);
   if (!denial.empty()) {
     reply.error(denial);
   } else if (!database) {
-    reply.error(arguments::database_error(args[1]));
+    reply.error(arguments::database_index_error(args[1]));
   } else if (scope.kind != KeyScope::Kind::kAll && *database != current) {
-    reply.error(key_scope::kTwoDatabases);
-  } else if (*database < 0 || (*database >= std::int64_t{kDatabases} && *database != current)) {
+    reply.error(key_scope::kCrossDatabaseError);
+  } else if (*database < 0 ||
+             (*database >= std::int64_t{kStandardDatabaseCount} && *database != current)) {
     reply.error("ERR DB index is out of range");
   } else {
     reply.simple_string("OK");
@@ -208,16 +210,18 @@ inline std::string script_error_reply(std::string_view body) {
 }
 
 // Returns the error text if a script may not call the command with these arguments, else "".
-[[nodiscard]] inline std::string call_error(const Command* command, Args args, bool is_read_only,
-                                            const ScriptUser* user, KeyScope scope) {
+[[nodiscard]] inline std::string forbidden_call_error(const Command* command, Args args,
+                                                      bool is_read_only,
+                                                      const ScriptPermissions* user,
+                                                      KeyScope scope) {
   if (command == nullptr) return std::string(unknown_command_error(args));
-  if (!arity_fits(*command, args.size())) {
+  if (!has_valid_arity(*command, args.size())) {
     return "ERR Wrong number of args calling Redis command from script";
   }
   if ((command->flags & (kNoScript | kNoMulti)) != 0) {
     return "ERR This Redis command is not allowed from script";
   }
-  const std::string_view denial = user == nullptr ? "" : user->refusal(*command, args);
+  const std::string_view denial = user == nullptr ? "" : user->permission_error(*command, args);
   if (!denial.empty()) return std::string(denial);
   const std::string_view scope_error = key_scope::script_scope_error(scope, *command, args);
   if (!scope_error.empty()) return std::string(scope_error);
@@ -226,55 +230,58 @@ inline std::string script_error_reply(std::string_view body) {
 }
 
 // Builds a Script whose KEYS and ARGV come from the request `args`, which must be valid.
-[[nodiscard]] inline script::Script script_of(Args args, std::string_view sha1,
-                                              std::string_view source) {
-  const auto keys = static_cast<std::size_t>(*resp::parse_integer(args[kFirstKey - 1]));
-  return {sha1, source, args.subspan(kFirstKey, keys), args.subspan(kFirstKey + keys)};
+[[nodiscard]] inline script::Script make_script(Args args, std::string_view sha1,
+                                                std::string_view source) {
+  const auto keys = static_cast<std::size_t>(*resp::parse_integer(args[kFirstKeyPosition - 1]));
+  return {sha1, source, args.subspan(kFirstKeyPosition, keys),
+          args.subspan(kFirstKeyPosition + keys)};
 }
 
 // The base class for handlers of redis.call(). It charges the script's Lua instructions to the same
 // work budget as its data accesses, so that the script and its commands share one limit.
 template <class Rows>
-class BudgetedCallHandler : public script::Commands {
+class BudgetedCallHandler : public script::ScriptHost {
  public:
   // Returns how many steps (Lua instructions) the script may still run, or -1 if it is over its
   // limit.
   [[nodiscard]] std::int64_t steps_left() const {
-    if (rows_.is_exceeded()) return -1;
-    return static_cast<std::int64_t>(
-        std::min(rows_.work_left_bytes() / kWorkPerStep, max_steps_between_commands_));
+    if (rows_.is_over_budget()) return -1;
+    return static_cast<std::int64_t>(std::min(rows_.remaining_work_units() / kWorkPerLuaInstruction,
+                                              max_steps_between_commands_));
   }
   // Charges the script's steps and ACL checks since the last call to the work budget. `left` is the
   // number of granted steps that the script has not used. Returns how many steps it may still run.
   std::int64_t sync_step_budget(std::int64_t left) final {
-    const std::uint64_t checks_bytes = user_ != nullptr ? user_->take_work_bytes() : 0;
-    (void)rows_.count_work(static_cast<std::uint64_t>(granted_steps_ - left) * kWorkPerStep +
-                           checks_bytes);
+    const std::uint64_t checks_bytes =
+        user_permissions_ != nullptr ? user_permissions_->take_work_bytes() : 0;
+    (void)rows_.count_work(
+        static_cast<std::uint64_t>(granted_steps_ - left) * kWorkPerLuaInstruction + checks_bytes);
     return granted_steps_ = steps_left();
   }
 
   bool call(Args args, resp::Protocol protocol, std::string& reply) final {
     const Command* const command = known_commands_.find(args);
-    const bool may_continue = run(command, args, protocol, reply);
+    const bool may_continue = handle_command(command, args, protocol, reply);
     if (called_commands_ != nullptr && command != nullptr)
-      called_commands_->add(command->name, database(), args, reply.starts_with('-'));
+      called_commands_->record_call(command->name, selected_database(), args,
+                                    reply.starts_with('-'));
     const bool is_tracked =
         called_commands_ != nullptr && called_commands_->tracks_keys() && command != nullptr &&
-        command->has(kReadOnly) && arity_fits(*command, args.size()) &&
+        command->has_flag(kReadOnly) && has_valid_arity(*command, args.size()) &&
         denial_from_error(std::string_view(reply).substr(reply.empty() ? 0 : 1)) ==
-            Denial::kNothing;
+            DenialReason::kNone;
     if (is_tracked)
       for_each_key(*command, args,
-                   [this](std::string_view key) { called_commands_->add_read(key); });
+                   [this](std::string_view key) { called_commands_->record_key_read(key); });
     return may_continue;
   }
 
  protected:
-  BudgetedCallHandler(const LimitedRows<Rows>& rows, std::string_view permissions,
-                      CalledCommands* called, ClusterVersion version,
+  BudgetedCallHandler(const BudgetedRows<Rows>& rows, std::string_view permissions,
+                      ScriptCallRecorder* called, ClusterVersion version,
                       std::uint64_t max_steps_at_once = Budget::kUnlimited)
-      : known_commands_(known_commands(version)),
-        user_(script_user(permissions, known_commands_.all())),
+      : known_commands_(commands_for_scripts(version)),
+        user_permissions_(cached_script_permissions(permissions, known_commands_.all())),
         rows_(rows),
         max_steps_between_commands_(max_steps_at_once),
         granted_steps_(steps_left()),
@@ -282,34 +289,36 @@ class BudgetedCallHandler : public script::Commands {
 
   // Executes one command that the script has called. Returns whether the script may continue.
   // `command` is null if the command is unknown.
-  virtual bool run(const Command* command, Args args, resp::Protocol protocol,
-                   std::string& reply) = 0;
-  [[nodiscard]] virtual std::uint32_t database() const = 0;
+  virtual bool handle_command(const Command* command, Args args, resp::Protocol protocol,
+                              std::string& reply) = 0;
+  [[nodiscard]] virtual std::uint32_t selected_database() const = 0;
 
   // Records whether the command uses a database or slot that the script has not declared, so that
   // `seshat reshard` can warn about the script. `script` holds the arguments of EVAL or FCALL.
-  void record_scope_violation(const Command* command, Args args, Args script) {
-    if (called_commands_ == nullptr || command == nullptr || !arity_fits(*command, args.size()))
+  void record_if_out_of_scope(const Command* command, Args args, Args script) {
+    if (called_commands_ == nullptr || command == nullptr ||
+        !has_valid_arity(*command, args.size()))
       return;
-    const bool selects = is_select(args) && resp::parse_integer(args[1]) != database();
-    if (selects || !key_scope::shard_scope_error(*command, args, true).empty())
-      return called_commands_->note(CalledCommands::kCrossesDatabases);
-    if (database() != 0) return;
-    const KeyScope scope = script.size() <= kFirstKey || script[kFirstKey - 1] == "0"
-                               ? KeyScope{KeyScope::Kind::kNone}
-                               : KeyScope{KeyScope::Kind::kSlot, slot_of(script[kFirstKey])};
+    const bool selects = is_select(args) && resp::parse_integer(args[1]) != selected_database();
+    if (selects || !key_scope::cross_shard_error(*command, args, true).empty())
+      return called_commands_->record_marker(ScriptCallRecorder::kCrossDatabaseMarker);
+    if (selected_database() != 0) return;
+    const KeyScope scope =
+        script.size() <= kFirstKeyPosition || script[kFirstKeyPosition - 1] == "0"
+            ? KeyScope{KeyScope::Kind::kNone}
+            : KeyScope{KeyScope::Kind::kSlot, slot_of(script[kFirstKeyPosition])};
     if (!key_scope::script_scope_error(scope, *command, args).empty())
-      called_commands_->note(CalledCommands::kCrossesSlots);
+      called_commands_->record_marker(ScriptCallRecorder::kCrossSlotMarker);
   }
 
   const CommandIndex& known_commands_;
-  const ScriptUser* const user_;  // null: the user is unrestricted
+  const ScriptPermissions* const user_permissions_;  // null: the user is unrestricted
 
  private:
-  const LimitedRows<Rows>& rows_;
+  const BudgetedRows<Rows>& rows_;
   const std::uint64_t max_steps_between_commands_;
   std::int64_t granted_steps_;  // the Lua instructions that the script was last allowed to run
-  CalledCommands* const called_commands_;
+  ScriptCallRecorder* const called_commands_;
 };
 
 // ---- Log entries --------------------------------------------------------------------------------
@@ -319,7 +328,8 @@ class BudgetedCallHandler : public script::Commands {
 // of pure Lua ends sooner.
 [[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keys) {
   if (keys.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
-  return std::max(Operation::kDefaultMaxSteps, keys.rows().budget().work_bytes / kWorkPerStep / 4);
+  return std::max(Operation::kDefaultMaxSteps,
+                  keys.rows().budget().work_units / kWorkPerLuaInstruction / 4);
 }
 
 // Executes redis.call() for a script whose log entry is being applied.
@@ -332,34 +342,35 @@ class LogEntryCallHandler final : public BudgetedCallHandler<Batch> {
         script_command_(to_apply),
         budget_{to_apply.keys.memory_limit_bytes(to_apply.budget->memory_bytes,
                                                  to_apply.max_memory_bytes),
-                to_apply.budget->work_bytes},
-        is_read_only_((flags & script::kNoWrites) != 0),
-        may_use_disk_reserve_((flags & script::kAllowOom) != 0) {}
+                to_apply.budget->work_units},
+        is_read_only_((flags & script::kNoWritesFlag) != 0),
+        may_use_disk_reserve_((flags & script::kAllowOomFlag) != 0) {}
 
   // Executes one command. Returns false if the entry can't be applied now or has exceeded a limit.
-  bool run(const Command* command, Args args, resp::Protocol protocol,
-           std::string& reply) override {
-    const bool may_continue = execute(command, args, protocol, reply);
+  bool handle_command(const Command* command, Args args, resp::Protocol protocol,
+                      std::string& reply) override {
+    const bool may_continue = execute_command(command, args, protocol, reply);
     kv::undo_if_limit_error(script_command_, reply);
-    return may_continue && !script_command_.keys.has_exceeded_budget();
+    return may_continue && !script_command_.keys.has_exceeded_limit();
   }
   // Returns what the command in `args` costs beyond a usual call, in steps (simple Lua
   // instructions).
   [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
-    return command_info_steps(known_commands_, args);
+    return command_info_cost_steps(known_commands_, args);
   }
-  [[nodiscard]] std::optional<bool> may_call(Args args) const override {
-    return is_permitted(known_commands_, args, user_);
+  [[nodiscard]] std::optional<bool> is_command_allowed(Args args) const override {
+    return is_permitted_by_acl(known_commands_, args, user_permissions_);
   }
 
  private:
   // Executes one command that the script has called. Returns whether the script may continue.
-  bool execute(const Command* command, Args args, resp::Protocol protocol, std::string& reply) {
+  bool execute_command(const Command* command, Args args, resp::Protocol protocol,
+                       std::string& reply) {
     resp::Writer writer(reply, protocol);
-    record_scope_violation(command, args, script_command_.args);
+    record_if_out_of_scope(command, args, script_command_.args);
     if (is_select(args)) {
-      const auto database = answer_select(args, user_, script_command_.scope,
-                                          script_command_.keys.database(), writer);
+      const auto database = run_select(args, user_permissions_, script_command_.scope,
+                                       script_command_.keys.selected_database(), writer);
       if (database) script_command_.keys.select(*database);
       return true;
     }
@@ -367,44 +378,47 @@ class LogEntryCallHandler final : public BudgetedCallHandler<Batch> {
       publish(args, writer);
       return is_within_memory_limit();
     }
-    std::string refusal = call_error(command, args, is_read_only_, user_, script_command_.scope);
+    std::string refusal = forbidden_call_error(command, args, is_read_only_, user_permissions_,
+                                               script_command_.scope);
     if (refusal.empty()) refusal = kv::size_error(*command, args, script_command_);
     if (!refusal.empty()) {
       writer.error(refusal);
       return true;
     }
     if (!command->accesses_keys()) {
-      answer_without_keys(known_commands_, *command, args, script_command_.keys.now_ms(), writer);
+      run_keyless_command(known_commands_, *command, args, script_command_.keys.now_ms(), writer);
       return true;
     }
     if (command->is_write()) {
       WriteCall check{nullptr, command->name,
                       args,    script_command_.max_value_size_bytes,
-                      writer,  script_command_.keys.database()};
+                      writer,  script_command_.keys.selected_database()};
       check.entry = &script_command_;
       command->write(check);
       if (!reply.empty()) return true;
     }
-    if (command->has(kDenyOom) &&
+    if (command->has_flag(kDenyOom) &&
         script_command_.disk_state >=
             (may_use_disk_reserve_ ? DiskState::kFull : DiskState::kLow)) {
-      script_command_.keys.exceed_budget(Outcome::kOutOfDisk);
+      script_command_.keys.mark_limit_exceeded(Outcome::kOutOfDisk);
       return false;
     }
     may_use_disk_reserve_ = may_use_disk_reserve_ || command->is_write();
     const Keyspace& keys = script_command_.keys;
     (void)kv::apply_command({script_command_.keys, args, script_command_.max_value_size_bytes,
                              reply, &budget_, true, script_command_.max_key_size_bytes, protocol});
-    return !keys.failed() && !keys.is_too_large() && is_within_memory_limit();
+    return !keys.failed() && !keys.is_row_budget_exceeded() && is_within_memory_limit();
   }
-  [[nodiscard]] std::uint32_t database() const override { return script_command_.keys.database(); }
+  [[nodiscard]] std::uint32_t selected_database() const override {
+    return script_command_.keys.selected_database();
+  }
   [[nodiscard]] bool is_within_memory_limit() const {
-    return script_command_.keys.cost_bytes() <= budget_.memory_bytes;
+    return script_command_.keys.charged_memory_bytes() <= budget_.memory_bytes;
   }
   // Publishes a message and always replies 0 receivers. The nodes have different subscribers, but a
   // script must get the same result on all of them.
   void publish(Args args, resp::Writer& reply) {
-    const std::string_view refusal = publish_error(args, is_read_only_, user_);
+    const std::string_view refusal = publish_error(args, is_read_only_, user_permissions_);
     if (!refusal.empty()) return reply.error(refusal);
     script_command_.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
     reply.integer(0);
@@ -419,52 +433,54 @@ class LogEntryCallHandler final : public BudgetedCallHandler<Batch> {
 };
 
 // Charges the cost of compiling `script` to the log entry's work limit. The entry's first script is
-// free, and so are repeats of its recent scripts (see CompiledScripts).
-inline void count_compilation(Keyspace& keys, const script::Script& script) {
-  const script::Interpreter::Compilation& compilation = interpreter().compilation();
-  const std::uint64_t work_bytes = compilation.steps * kWorkPerStep;
+// free, and so are repeats of its recent scripts (see ScriptCompileTracker).
+inline void count_compilation_work(Keyspace& keys, const script::Script& script) {
+  const script::Interpreter::CompileResult& compilation =
+      thread_interpreter().last_compile_result();
+  const std::uint64_t work_bytes = compilation.steps * kWorkPerLuaInstruction;
   const std::uint64_t id = compilation.is_cached ? fnv1a(script.sha1) : keys.next_random();
-  if (keys.scripts().add(id)) {
+  if (keys.compile_tracker().record_script_run(id)) {
     (void)keys.rows().count_work(work_bytes);
   } else if (compilation.was_cache_miss) {
-    keys.scripts().uncounted_work_bytes += work_bytes;
+    keys.compile_tracker().uncounted_work_bytes += work_bytes;
   }
 }
 
 // Runs a script or function and appends its reply. Returns false if it could not be compiled.
-inline bool run_script(const CommandToApply& to_apply, const script::Script& script,
-                       std::uint32_t flags) {
+inline bool run_script_for_entry(const CommandToApply& to_apply, const script::Script& script,
+                                 std::uint32_t flags) {
   Keyspace& keys = to_apply.keys;
-  if (!interpreter().problem().empty() || to_apply.budget == nullptr) {
-    keys.fail();
+  if (!thread_interpreter().init_error().empty() || to_apply.budget == nullptr) {
+    keys.mark_read_failed();
     return false;
   }
   LogEntryCallHandler entry_commands(to_apply, flags);
   script::Limits limits;
   limits.steps = entry_commands.steps_left();
-  limits.is_urgent = keys.rows().budget().is_urgent;
+  limits.must_return_quickly = keys.rows().budget().must_finish_quickly;
   const bool is_version_1_0 = keys.cluster_version() == ClusterVersion::k1_0;
   if (!is_version_1_0 || to_apply.budget->memory_bytes < limits.max_reply_bytes)
     limits.max_reply_bytes = to_apply.budget->memory_bytes;
   if (to_apply.max_memory_bytes != 0) limits.memory_bytes = to_apply.max_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(keys.next_random());
   resp::Writer reply(to_apply.reply, resp::Protocol::kResp3);
-  const script::Stop stopped =
-      interpreter(keys.cluster_version()).run(script, limits, entry_commands, reply);
-  if (stopped == script::Stop::kSteps && !is_version_1_0) keys.exceed_budget(Outcome::kOutOfSteps);
-  if (stopped == script::Stop::kReply && !is_version_1_0)
-    keys.exceed_budget(Outcome::kReplyTooLarge);
-  if (stopped != script::Stop::kNone) keys.exceed_budget();
-  count_compilation(keys, script);
-  return interpreter().compilation().succeeded;
+  const script::StopReason stopped =
+      thread_interpreter(keys.cluster_version()).run(script, limits, entry_commands, reply);
+  if (stopped == script::StopReason::kStepLimit && !is_version_1_0)
+    keys.mark_limit_exceeded(Outcome::kOutOfSteps);
+  if (stopped == script::StopReason::kReplyTooLarge && !is_version_1_0)
+    keys.mark_limit_exceeded(Outcome::kReplyTooLarge);
+  if (stopped != script::StopReason::kNone) keys.mark_limit_exceeded();
+  count_compilation_work(keys, script);
+  return thread_interpreter().last_compile_result().succeeded;
 }
 
 // Returns whether a command may compile Lua code on this thread. Compiling is too slow for the
 // event loop. There, this function marks the budget as exceeded and returns false, so that another
 // thread retries the log entry.
-[[nodiscard]] inline bool may_compile(Keyspace& keys) {
-  if (keys.rows().budget().is_urgent) keys.rows().mark_exceeded();
-  return !keys.is_too_large();
+[[nodiscard]] inline bool allow_or_defer_compile(Keyspace& keys) {
+  if (keys.rows().budget().must_finish_quickly) keys.rows().mark_over_budget();
+  return !keys.is_row_budget_exceeded();
 }
 
 // ---- Reads --------------------------------------------------------------------------------------
@@ -472,19 +488,20 @@ inline bool run_script(const CommandToApply& to_apply, const script::Script& scr
 // A map with repeatable reads. It keeps a copy of each row that was read, unless the underlying map
 // is a snapshot. Once the copies exceed kMaxRecordedBytes, lookups return kNotInMemory, and the
 // script runs again on a snapshot.
-class RecordingMap final : public OrderedMap {
+class RepeatableReadMap final : public OrderedMap {
  public:
-  explicit RecordingMap(const ReadCall& call) : map_(call.map), is_snapshot_(call.reads_snapshot) {}
+  explicit RepeatableReadMap(const ReadCall& call)
+      : base_map_(call.map), is_snapshot_(call.reads_snapshot) {}
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    if (is_snapshot_) return map_.get(key, value);
+    if (is_snapshot_) return base_map_.get(key, value);
     auto row = rows_.find(key);
     if (row != rows_.end()) {
       constexpr std::size_t kRereadCostDivisor = 16;  // a repeated read is charged 1/16 of its size
       const std::size_t size_bytes = row->second ? row->second->size() : 0;
       if (!count_work(size_bytes / kRereadCostDivisor)) return Lookup::kNotInMemory;
     } else {
-      const Lookup lookup = map_.get(key, value);
+      const Lookup lookup = base_map_.get(key, value);
       if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
       std::optional<std::string> seen;
       if (lookup == Lookup::kFound) seen = value;
@@ -498,10 +515,10 @@ class RecordingMap final : public OrderedMap {
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
-    return is_snapshot_ ? map_.scan_with_skips(from, to, visit) : Lookup::kNotInMemory;
+    return is_snapshot_ ? base_map_.scan_with_skips(from, to, visit) : Lookup::kNotInMemory;
   }
   [[nodiscard]] bool count_work(std::uint64_t bytes) const override {
-    return map_.count_work(bytes);
+    return base_map_.count_work(bytes);
   }
 
   // Returns whether no row has changed since it was read.
@@ -512,7 +529,7 @@ class RecordingMap final : public OrderedMap {
     for (const auto& [key, value] : rows_) keys.push_back(key);
     auto row = rows_.begin();
     bool is_same = true;
-    const Lookup lookup = map_.get_all(keys, [&](Lookup found, std::string_view value) {
+    const Lookup lookup = base_map_.get_many(keys, [&](Lookup found, std::string_view value) {
       const std::optional<std::string>& seen = (row++)->second;
       is_same = seen ? found == Lookup::kFound && value == *seen : found == Lookup::kAbsent;
       return is_same;
@@ -524,7 +541,7 @@ class RecordingMap final : public OrderedMap {
   // The limit on the total size of the rows that are copied to make reads repeatable.
   static constexpr std::size_t kMaxRecordedBytes = 16 << 20;
 
-  const OrderedMap& map_;
+  const OrderedMap& base_map_;
   const bool is_snapshot_;
   // The rows read so far, by key. nullopt means that the row was absent.
   mutable std::map<std::string, std::optional<std::string>, std::less<>> rows_;
@@ -534,115 +551,124 @@ class RecordingMap final : public OrderedMap {
 // Executes redis.call() for a script that runs as a read.
 class ReadCallHandler final : public BudgetedCallHandler<const OrderedMap> {
  public:
-  ReadCallHandler(const ReadCall& read, const LimitedMap& map, bool is_read_only)
-      : BudgetedCallHandler(map, read.permissions, read.called, read.cluster_version),
+  ReadCallHandler(const ReadCall& read, const BudgetedMap& map, bool is_read_only)
+      : BudgetedCallHandler(map, read.permissions, read.call_recorder, read.cluster_version),
         read_call_(read),
         map_(map),
         is_read_only_(is_read_only),
-        database_(read.database) {}
+        selected_database_(read.database) {}
 
-  bool run(const Command* command, Args args, resp::Protocol protocol,
-           std::string& reply) override {
+  bool handle_command(const Command* command, Args args, resp::Protocol protocol,
+                      std::string& reply) override {
     resp::Writer writer(reply, protocol);
-    record_scope_violation(command, args, read_call_.args);
+    record_if_out_of_scope(command, args, read_call_.args);
     if (is_select(args)) {
-      database_ =
-          answer_select(args, user_, read_call_.scope, database_, writer).value_or(database_);
+      selected_database_ =
+          run_select(args, user_permissions_, read_call_.scope, selected_database_, writer)
+              .value_or(selected_database_);
       return true;
     }
     const bool publishes = is_publish(args);
     const std::string refusal =
-        publishes ? std::string(publish_error(args, is_read_only_, user_))
-                  : call_error(command, args, is_read_only_, user_, read_call_.scope);
+        publishes ? std::string(publish_error(args, is_read_only_, user_permissions_))
+                  : forbidden_call_error(command, args, is_read_only_, user_permissions_,
+                                         read_call_.scope);
     if (!refusal.empty()) {
       writer.error(refusal);
       return true;
     }
-    if (publishes || command->is_write()) return stop(Lookup::kAbsent);
+    if (publishes || command->is_write()) return stop_script(Lookup::kAbsent);
     if (!command->accesses_keys()) {
-      answer_without_keys(known_commands_, *command, args, times_.latest_ms(), writer);
+      run_keyless_command(known_commands_, *command, args, read_times_.latest_ms(), writer);
       return true;
     }
-    const std::uint32_t number = read_call_.numbers->number(database_);
-    record_key_uses(read_call_.uses, *command, args, number);
+    const std::uint32_t number = read_call_.database_numbers->storage_number(selected_database_);
+    record_key_accesses(read_call_.key_access_times, *command, args, number);
     ReadScratch scratch;
-    ReadCall call{map_, args, 0, scratch, times_};
-    call.first_key = kNoKey;
-    call.database = database_;
-    call.number = number;
+    ReadCall call{map_, args, 0, scratch, read_times_};
+    call.first_key = kNoKeyPosition;
+    call.database = selected_database_;
+    call.database_number = number;
     call.is_nested = true;
-    call.budget = {read_call_.budget.memory_bytes, Budget::kUnlimited, read_call_.budget.is_urgent};
+    call.budget = {read_call_.budget.memory_bytes, Budget::kUnlimited,
+                   read_call_.budget.must_finish_quickly};
     const Lookup lookup = command->read(call, writer);
-    if (map_.is_exceeded()) return false;
-    if (lookup != Lookup::kFound) return stop(lookup);
+    if (map_.is_over_budget()) return false;
+    if (lookup != Lookup::kFound) return stop_script(lookup);
     // Stop the script if the command has exceeded its budget. A script that ran on the event loop
     // is then retried on another thread.
-    return !scratch.is_exceeded || (read_call_.budget.is_urgent && stop(Lookup::kNotInMemory));
+    return !scratch.is_budget_exceeded ||
+           (read_call_.budget.must_finish_quickly && stop_script(Lookup::kNotInMemory));
   }
   [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
-    return command_info_steps(known_commands_, args);
+    return command_info_cost_steps(known_commands_, args);
   }
-  [[nodiscard]] std::optional<bool> may_call(Args args) const override {
-    return is_permitted(known_commands_, args, user_);
+  [[nodiscard]] std::optional<bool> is_command_allowed(Args args) const override {
+    return is_permitted_by_acl(known_commands_, args, user_permissions_);
   }
   // Returns why a command has stopped the script. kFound means that no command has stopped it.
   // kAbsent means that the script tried to write. Any other value is the result of a failed lookup.
   [[nodiscard]] Lookup stop_reason() const { return stop_reason_; }
 
  private:
-  [[nodiscard]] std::uint32_t database() const override { return database_; }
+  [[nodiscard]] std::uint32_t selected_database() const override { return selected_database_; }
   // Records why the script must stop, and returns false.
-  [[nodiscard]] bool stop(Lookup why) {
+  [[nodiscard]] bool stop_script(Lookup why) {
     stop_reason_ = why;
     return false;
   }
 
   const ReadCall& read_call_;
-  const ReadTimes times_ = read_call_.times();
-  const LimitedMap& map_;
+  const ReadTimes read_times_ = read_call_.times();
+  const BudgetedMap& map_;
   const bool is_read_only_;
-  std::uint32_t database_;
+  std::uint32_t selected_database_;
   // Why a command has stopped the script; kFound if none has. See stop_reason().
   Lookup stop_reason_ = Lookup::kFound;
 };
 
 // Runs a script without a log entry and appends its reply. Returns kAbsent if the script wants to
 // write, and kNotInMemory if it must run on another thread. `map` may already have been read from.
-inline Lookup answer(const ReadCall& call, const RecordingMap& map, const script::Script& script,
-                     bool is_read_only, resp::Writer& reply) {
-  script::Interpreter& lua = interpreter();
-  if (!lua.problem().empty()) {
-    return refuse(reply, "ERR scripts can't run here: " + std::string(lua.problem()));
+inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& map,
+                                 const script::Script& script, bool is_read_only,
+                                 resp::Writer& reply) {
+  script::Interpreter& lua = thread_interpreter();
+  if (!lua.init_error().empty()) {
+    return reply_with_error(reply, "ERR scripts can't run here: " + std::string(lua.init_error()));
   }
   if (!is_read_only && lua.is_known_to_write(script)) return Lookup::kAbsent;
   script::Limits limits;
-  limits.is_urgent = call.budget.is_urgent;
-  limits.steps = limits.is_urgent ? kMaxEventLoopSteps : static_cast<std::int64_t>(call.max_steps);
-  const LimitedMap limited(map, static_cast<std::uint64_t>(limits.steps) * kWorkPerStep);
+  limits.must_return_quickly = call.budget.must_finish_quickly;
+  limits.steps =
+      limits.must_return_quickly ? kMaxEventLoopSteps : static_cast<std::int64_t>(call.max_steps);
+  const BudgetedMap limited(map, static_cast<std::uint64_t>(limits.steps) * kWorkPerLuaInstruction);
   ReadCallHandler read_commands(call, limited, is_read_only);
   limits.max_reply_bytes = call.budget.memory_bytes;
   if (call.max_memory_bytes != 0) limits.memory_bytes = call.max_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(call.times().latest_ms());
   const std::size_t begin = reply.size();
-  const std::uint64_t version = call.numbers->version();
-  const script::Stop stopped = lua.run(script, limits, read_commands, reply);
-  if (read_commands.stop_reason() == Lookup::kAbsent) lua.note_write(script);
+  const std::uint64_t version = call.database_numbers->seqlock_version();
+  const script::StopReason stopped = lua.run(script, limits, read_commands, reply);
+  if (read_commands.stop_reason() == Lookup::kAbsent) lua.record_script_write(script);
   if (read_commands.stop_reason() != Lookup::kFound) return read_commands.stop_reason();
-  if (stopped != script::Stop::kNone) {
-    if (call.budget.is_urgent) return Lookup::kNotInMemory;
-    if (stopped == script::Stop::kReply)
-      return refuse(reply, std::string(kScriptStopped).append(kScriptRepliesTooLarge));
-    return refuse(reply, std::string(kScriptStopped)
-                             .append(limited.is_exceeded() ? kNeedsMoreSteps : kNeedsMoreMemory));
+  if (stopped != script::StopReason::kNone) {
+    if (call.budget.must_finish_quickly) return Lookup::kNotInMemory;
+    if (stopped == script::StopReason::kReplyTooLarge)
+      return reply_with_error(reply,
+                              std::string(kScriptStoppedPrefix).append(kReplySizeLimitReason));
+    return reply_with_error(
+        reply, std::string(kScriptStoppedPrefix)
+                   .append(limited.is_over_budget() ? kStepLimitReason : kMemoryLimitReason));
   }
-  if (map.are_rows_unchanged() && call.numbers->is_unchanged(version)) return Lookup::kFound;
+  if (map.are_rows_unchanged() && call.database_numbers->is_unchanged_since(version))
+    return Lookup::kFound;
   reply.cut_back(begin);
   return Lookup::kNotInMemory;
 }
 
 #else
 
-inline std::string script_error_reply(std::string_view /*body*/) {
+inline std::string precheck_error_reply(std::string_view /*body*/) {
   return "-" + std::string(script::kNotAvailable) + "\r\n";
 }
 

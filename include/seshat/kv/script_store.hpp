@@ -52,7 +52,7 @@ class ScriptStore {
   static constexpr std::size_t kMaxEvalScripts = 500;
   static constexpr std::size_t kMaxLoadedScripts = 10'000;
   // The command that stored a script: EVAL or SCRIPT LOAD.
-  enum class Source : char { kEval = 0, kLoad = 1 };
+  enum class Origin : char { kEval = 0, kLoad = 1 };
 
   // Creates the view through which one log entry reads and changes the stored scripts.
   explicit ScriptStore(Batch& batch) : batch_(batch) {}
@@ -62,14 +62,14 @@ class ScriptStore {
     return record_if_failed(read_script(batch_, sha1, body));
   }
   // Stores a script. Returns false if SCRIPT LOAD has already stored kMaxLoadedScripts scripts.
-  bool add(std::string_view sha1, std::string_view body, Source source);
+  bool add(std::string_view sha1, std::string_view body, Origin source);
   void erase_all() {
-    for (const Source source : {Source::kEval, Source::kLoad}) {
+    for (const Origin source : {Origin::kEval, Origin::kLoad}) {
       const std::string list = read_sha1_list(source);
       for (std::size_t i = 0; i < list.size(); i += kSha1Bytes) {
         batch_.erase(kScriptPrefix + list.substr(i, kSha1Bytes));
       }
-      if (!list.empty()) batch_.erase(list_key(source));
+      if (!list.empty()) batch_.erase(sha1_list_key(source));
     }
   }
   // Returns whether a read has failed. If so, the changes of this log entry must be discarded.
@@ -80,22 +80,22 @@ class ScriptStore {
 
   // Returns the key of the row that lists the SHA-1s of the scripts from `source` (EVAL or SCRIPT
   // LOAD).
-  [[nodiscard]] static std::string list_key(Source source) {
+  [[nodiscard]] static std::string sha1_list_key(Origin source) {
     return {kScriptPrefix, static_cast<char>(source)};
   }
   [[nodiscard]] Lookup record_if_failed(Lookup lookup) {
     has_read_failed_ = has_read_failed_ || (lookup != Lookup::kFound && lookup != Lookup::kAbsent);
     return lookup;
   }
-  [[nodiscard]] std::string read_sha1_list(Source source) {
+  [[nodiscard]] std::string read_sha1_list(Origin source) {
     std::string list;
-    const Lookup lookup = record_if_failed(batch_.get(list_key(source), list));
+    const Lookup lookup = record_if_failed(batch_.get(sha1_list_key(source), list));
     if (lookup != Lookup::kFound) list.clear();
     return list;
   }
   // Returns the byte offset of `sha1` in `list`, a concatenation of SHA-1s, or npos if it is
   // absent.
-  [[nodiscard]] static std::size_t position_in(std::string_view list, std::string_view sha1) {
+  [[nodiscard]] static std::size_t find_sha1_offset(std::string_view list, std::string_view sha1) {
     for (std::size_t i = 0; i < list.size(); i += kSha1Bytes) {
       if (list.substr(i, kSha1Bytes) == sha1) return i;
     }
@@ -106,28 +106,28 @@ class ScriptStore {
   bool has_read_failed_ = false;
 };
 
-inline bool ScriptStore::add(std::string_view sha1, std::string_view body, Source source) {
+inline bool ScriptStore::add(std::string_view sha1, std::string_view body, Origin source) {
   std::string known;
   const bool is_known = find(sha1, known) == Lookup::kFound;
-  if (has_read_failed_ || (is_known && source == Source::kEval)) return true;
+  if (has_read_failed_ || (is_known && source == Origin::kEval)) return true;
   std::string list = read_sha1_list(source);
-  if (source == Source::kLoad) {
-    if (position_in(list, sha1) != list.npos) return true;
+  if (source == Origin::kLoad) {
+    if (find_sha1_offset(list, sha1) != list.npos) return true;
     if (list.size() >= kMaxLoadedScripts * kSha1Bytes) return false;
     // If EVAL has stored the script before, remove it from EVAL's list, so that it is never
     // evicted.
-    std::string evaluated = read_sha1_list(Source::kEval);
-    const std::size_t position = position_in(evaluated, sha1);
+    std::string evaluated = read_sha1_list(Origin::kEval);
+    const std::size_t position = find_sha1_offset(evaluated, sha1);
     if (position != evaluated.npos) {
       evaluated.erase(position, kSha1Bytes);
-      batch_.put(list_key(Source::kEval), evaluated);
+      batch_.put(sha1_list_key(Origin::kEval), evaluated);
     }
   } else if (list.size() >= kMaxEvalScripts * kSha1Bytes) {
     batch_.erase(kScriptPrefix + list.substr(0, kSha1Bytes));
     list.erase(0, kSha1Bytes);
   }
   list += sha1;
-  batch_.put(list_key(source), list);
+  batch_.put(sha1_list_key(source), list);
   batch_.put(kScriptPrefix + std::string(sha1), body);
   return true;
 }

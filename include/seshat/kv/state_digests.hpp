@@ -11,7 +11,7 @@
 // interval of a replica usually begins later than that of the others, and is then not compared.
 // node/state_check.hpp compares the digests.
 //
-// Threads: read(): any. All others: the thread that applies entries.
+// Threads: recent_digests(): any. All others: the thread that applies entries.
 #ifndef SESHAT_KV_STATE_DIGESTS_HPP
 #define SESHAT_KV_STATE_DIGESTS_HPP
 
@@ -38,7 +38,7 @@ class StateDigests {
 
   // Resets the digests to start at `state`, after the data was read from disk or replaced by a
   // snapshot.
-  void restart(const MachineState& state) {
+  void reset_to_state(const MachineState& state) {
     const Index applied = state.applied_index;
     committed_interval_ = {{applied + 1, applied, 0}, end_of_interval_ms(state.time_ms)};
     begin_batch();
@@ -47,14 +47,14 @@ class StateDigests {
     published_current_digest_ = committed_interval_.digest;
   }
   // Starts a batch of log entries. Discards the digests of entries applied after the last
-  // publish().
+  // publish_batch().
   void begin_batch() {
     current_interval_ = committed_interval_;
     finished_intervals_.clear();
-    changes_hash_ = 0;
+    entry_changes_hash_ = 0;
   }
   // Sets the hash of what the current entry has written.
-  void set_changes_hash(std::uint64_t changes_hash) { changes_hash_ = changes_hash; }
+  void set_entry_changes_hash(std::uint64_t changes_hash) { entry_changes_hash_ = changes_hash; }
   // Adds the current entry to the digest. `state` is the state after the entry. The key counts are
   // included, because a key that is missing on one replica may change nothing else.
   void end_entry(const MachineState& state) {
@@ -66,12 +66,12 @@ class StateDigests {
     }
     constexpr std::uint64_t kGoldenRatio = 0x9e3779b97f4a7c15;
     const std::uint64_t counts = state.key_count << 32 ^ state.expiring_count ^ state.time_ms << 8;
-    digest.hash =
-        fold(digest.hash + std::exchange(changes_hash_, 0) + kGoldenRatio, counts ^ kGoldenRatio);
+    digest.hash = folded_multiply(
+        digest.hash + std::exchange(entry_changes_hash_, 0) + kGoldenRatio, counts ^ kGoldenRatio);
     digest.last = state.applied_index;
   }
-  // Makes the digests of the batch visible to read(). Call it when the batch is committed.
-  void publish() {
+  // Makes the digests of the batch visible to recent_digests(). Call it when the batch is committed.
+  void publish_batch() {
     committed_interval_ = current_interval_;
     const std::lock_guard lock(mutex_);
     published_current_digest_ = current_interval_.digest;
@@ -83,7 +83,7 @@ class StateDigests {
   }
 
   // Returns the digests of the most recent intervals, oldest first.
-  [[nodiscard]] std::vector<StateDigest> read() const {
+  [[nodiscard]] std::vector<StateDigest> recent_digests() const {
     const std::lock_guard lock(mutex_);
     std::vector<StateDigest> digests(published_digests_.begin(), published_digests_.end());
     if (!is_empty(published_current_digest_)) digests.push_back(published_current_digest_);
@@ -110,7 +110,7 @@ class StateDigests {
   Interval current_interval_;
   std::vector<StateDigest> finished_intervals_;
   // The hash of what the current log entry has written.
-  std::uint64_t changes_hash_ = 0;
+  std::uint64_t entry_changes_hash_ = 0;
 
   mutable std::mutex mutex_;  // guards the members below
   std::deque<StateDigest> published_digests_;

@@ -53,7 +53,7 @@ namespace seshat {
 
 // The memory and work that the entries of a batch have used so far.
 struct BatchCost {
-  bool is_first = true;          // no entry of the batch was applied yet
+  bool is_first_entry = true;    // no entry of the batch was applied yet
   std::uint64_t size_bytes = 0;  // total size of the replies and the written rows
   // The total CPU cost of the batch's entries, in the unit of base/budget.hpp.
   std::uint64_t work_bytes = 0;
@@ -61,7 +61,7 @@ struct BatchCost {
 };
 
 // The state machine of a data group, which holds keys and values.
-class KeyValueMachine final : public StateMachine {
+class KeyValueStateMachine final : public StateMachine {
  public:
   using StateMachine::apply;
   [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
@@ -69,52 +69,54 @@ class KeyValueMachine final : public StateMachine {
                                                    const ApplyOptions& options) override;
   [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override;
   // Makes the results of the applied batch visible to other threads, and reports its key events.
-  void committed() override {
-    publish();
-    recorder_.publish();
-    guard_.publish();
-    digests_.publish();
-    gain_reports_.publish(state_.applied_index);
-    change_reports_.publish(state_.applied_index);
+  void on_batch_visible() override {
+    publish_applied_state();
+    change_recorder_.publish_batch_changes();
+    access_state_.publish();
+    digests_.publish_batch();
+    ready_key_reports_.publish_batch_report(state_.applied_index);
+    change_reports_.publish_batch_report(state_.applied_index);
     user_changes_.publish();
-    if (!events_.empty() && on_events_) on_events_(events_.take());
+    if (!key_events_.empty() && key_event_handler_) key_event_handler_(key_events_.take_all());
   }
   // Returns the keys of the rows to prefetch before `entries` are applied.
-  [[nodiscard]] std::vector<std::string> rows_to_read(
+  [[nodiscard]] std::vector<std::string> rows_to_prefetch(
       const std::vector<raft::Entry>& entries) const override;
   // Returns digests of the applied writes, to compare replicas. Any thread may call it.
   [[nodiscard]] const StateDigests& digests() const { return digests_; }
   // Returns the shard's key locks and key ownership.
-  [[nodiscard]] const SharedGuard& guard() const { return guard_.shared(); }
+  [[nodiscard]] const PublishedAccessState& access_state() const {
+    return access_state_.published_state();
+  }
   // Returns the recorder of rows that change while their keys move to another shard.
-  [[nodiscard]] ChangeRecorder& recorder() { return recorder_; }
+  [[nodiscard]] ChangeRecorder& change_recorder() { return change_recorder_; }
   // Returns the reports of keys that have gained elements, which wake blocked clients.
-  [[nodiscard]] GainReports& gains() { return gain_reports_; }
+  [[nodiscard]] ReadyKeyReports& ready_key_reports() { return ready_key_reports_; }
   // Returns the reports of changed keys, which invalidate client-side caches.
-  [[nodiscard]] ChangeReports& changes() { return change_reports_; }
-  [[nodiscard]] UserChanges& users() { return user_changes_; }
+  [[nodiscard]] ChangeReports& change_reports() { return change_reports_; }
+  [[nodiscard]] UserChangeQueue& user_changes() { return user_changes_; }
   // Returns the access times of keys, for OBJECT IDLETIME. Any thread may call it.
-  [[nodiscard]] KeyUses& uses() { return key_uses_; }
+  [[nodiscard]] KeyAccessTimes& key_access_times() { return key_access_times_; }
   // Sets the callback for keyspace notifications. It runs on the thread that applies entries, once
   // the changes are visible. Set it before the first entry is applied.
-  void set_on_events(std::function<void(std::vector<KeyEvent>)> on_events) {
-    on_events_ = std::move(on_events);
+  void set_key_event_handler(std::function<void(std::vector<KeyEvent>)> on_events) {
+    key_event_handler_ = std::move(on_events);
   }
   // Sets the enabled classes of keyspace notifications. Any thread may call it.
-  void set_event_classes(KeyEventClasses classes) { events_.set_classes(classes); }
-  [[nodiscard]] KeyEventClasses event_classes() const { return events_.classes(); }
-  // time_ms() returns the timestamp of the last committed state. may_expire() returns whether that
+  void set_event_classes(KeyEventClasses classes) { key_events_.set_enabled_classes(classes); }
+  [[nodiscard]] KeyEventClasses event_classes() const { return key_events_.enabled_classes(); }
+  // applied_time_ms() returns the timestamp of the last committed state. can_keys_expire() returns whether that
   // state has keys that may expire. Both values are updated after the rows, so that no reader sees
   // a live key as expired. Any thread may call these functions.
-  [[nodiscard]] std::uint64_t time_ms() const { return time_ms_; }
-  [[nodiscard]] bool may_expire() const { return may_keys_expire_; }
+  [[nodiscard]] std::uint64_t applied_time_ms() const { return applied_time_ms_; }
+  [[nodiscard]] bool can_keys_expire() const { return can_keys_expire_; }
   // Returns whether the replica was moved to another node. Call it only before entries are applied.
-  [[nodiscard]] bool was_dropped() const { return state_.is_dropped; }
+  [[nodiscard]] bool is_replica_dropped() const { return state_.is_dropped; }
   // Returns the internal number of each database, as last committed. Any thread may call it.
-  [[nodiscard]] const DatabaseNumbers& databases() const { return databases_; }
+  [[nodiscard]] const DatabaseStorageNumbers& database_numbers() const { return database_numbers_; }
   // Returns the earliest expiry time that entries have set since this function was last called.
   [[nodiscard]] std::uint64_t take_earliest_new_expiry_ms() {
-    return earliest_new_expiry_ms_.exchange(Keyspace::kNever);
+    return earliest_new_expiry_ms_.exchange(Keyspace::kNeverExpires);
   }
   // Returns how many expiry times were set since the last call.
   [[nodiscard]] std::uint64_t take_new_expiry_count() { return new_expiry_count_.exchange(0); }
@@ -124,7 +126,9 @@ class KeyValueMachine final : public StateMachine {
   }
   // Returns the work of all entries since startup, including undone entries, in steps (the cost of
   // a Lua instruction). Any thread may call it.
-  [[nodiscard]] std::uint64_t applied_steps() const { return work_bytes_ / kWorkPerStep; }
+  [[nodiscard]] std::uint64_t total_work_steps() const {
+    return total_work_bytes_ / kWorkPerLuaInstruction;
+  }
 
  private:
   // The entry that is being applied.
@@ -132,8 +136,8 @@ class KeyValueMachine final : public StateMachine {
     const Operation& operation;
     Keyspace& keys;
     const ApplyOptions& options;
-    bool is_awaited;       // a client waits for the entry's reply
-    bool is_first = true;  // the entry is the first of its batch
+    bool is_awaited;                // a client waits for the entry's reply
+    bool is_first_in_batch = true;  // the entry is the first of its batch
   };
   // Applies one entry, and adds its memory and work to `cost`.
   [[nodiscard]] Result<Outcome> apply_entry(Batch& batch, const raft::Entry& entry,
@@ -143,19 +147,20 @@ class KeyValueMachine final : public StateMachine {
                                         bool is_urgent, bool is_first);
   // Adds an applied entry's memory use and work to `cost`, and decides whether the batch is full.
   // Also sets `outcome.was_slow`.
-  static void add_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
-                       BatchCost& cost);
+  static void add_entry_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
+                             BatchCost& cost);
   [[nodiscard]] Result<Outcome> apply_operation(const EntryContext& work);
   // Applies a SET without options.
-  [[nodiscard]] Outcome set(const Operation& operation, Keyspace& keys);
-  [[nodiscard]] Outcome del(const Operation& operation, Keyspace& keys);
+  [[nodiscard]] Outcome apply_set(const Operation& operation, Keyspace& keys);
+  [[nodiscard]] Outcome apply_delete(const Operation& operation, Keyspace& keys);
   // Executes one command and appends its reply to `reply`.
-  [[nodiscard]] Result<void> run(const EntryContext& work, std::span<const std::string_view> args,
-                                 std::string& reply, const Budget* budget = nullptr);
+  [[nodiscard]] Result<void> execute_command(const EntryContext& work,
+                                             std::span<const std::string_view> args,
+                                             std::string& reply, const Budget* budget = nullptr);
   [[nodiscard]] Result<Outcome> run_single_command(const EntryContext& work);
   [[nodiscard]] Result<Outcome> run_transaction(const EntryContext& work);
-  [[nodiscard]] Result<Outcome> run_commands(const EntryContext& work,
-                                             const TransactionRecord& transaction);
+  [[nodiscard]] Result<Outcome> run_transaction_commands(const EntryContext& work,
+                                                         const TransactionRecord& transaction);
   // Runs the Redis commands that committed SQL transactions have queued (kv/outbox.hpp).
   [[nodiscard]] Result<Outcome> run_outbox(const EntryContext& work);
   // Applies one step of the two-phase commit of a transaction over several shards.
@@ -164,30 +169,30 @@ class KeyValueMachine final : public StateMachine {
   [[nodiscard]] Result<Outcome> change_users(const Operation& operation, Keyspace& keys);
   // Rolls back the changes to key locks and key ownership, and the rows recorded for a key move.
   void undo_sharding_state() {
-    guard_.undo();
-    recorder_.undo();
+    access_state_.undo_batch();
+    change_recorder_.roll_back();
   }
   // Makes the database ids, the current time and the expiry state visible to other threads.
-  void publish();
+  void publish_applied_state();
   void free_large_buffers();
 
   // free_large_buffers() frees the argument vector if its capacity exceeds this.
   static constexpr std::size_t kMaxRetainedArguments = 1024;
   // The memory that an entry may use while it is applied, in addition to a few copies of its
   // arguments. The limit must be the same on every replica.
-  static constexpr std::uint64_t kMaxMemoryBytes = 64ULL << 20;
+  static constexpr std::uint64_t kBaseEntryMemoryBytes = 64ULL << 20;
   static constexpr std::uint64_t kChangeOverheadBytes = 100;
   // The memory limit for an entry that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopMemoryBytes = 4ULL << 20;
   // Work limits (base/budget.hpp). A slow entry delays all replies of its batch. So only the first
-  // entry may exceed kSlowWorkBytes, and an entry above kEndsBatchWorkBytes ends the batch.
-  static constexpr std::uint64_t kSlowWorkBytes = 8ULL << 20;
-  static constexpr std::uint64_t kEndsBatchWorkBytes = 2ULL << 20;
-  static constexpr std::uint64_t kBatchWorkBytes = 32ULL << 20;
+  // entry may exceed kSlowEntryWork, and an entry above kBatchEndingEntryWork ends the batch.
+  static constexpr std::uint64_t kSlowEntryWork = 8ULL << 20;
+  static constexpr std::uint64_t kBatchEndingEntryWork = 2ULL << 20;
+  static constexpr std::uint64_t kMaxBatchWork = 32ULL << 20;
   // The work limit for one entry that is applied on the event loop.
-  static constexpr std::uint64_t kEventLoopWorkBytes = 4ULL << 20;
+  static constexpr std::uint64_t kEventLoopEntryWorkLimit = 4ULL << 20;
   // The work limit for a whole batch that is applied on the event loop.
-  static constexpr std::uint64_t kEventLoopBatchWorkBytes = 16ULL << 20;
+  static constexpr std::uint64_t kEventLoopBatchWorkLimit = 16ULL << 20;
   // The work charged for each value in a transaction's replies, because the replies are parsed
   // again later.
   static constexpr std::uint64_t kWorkPerReplyValue = 200;
@@ -199,30 +204,31 @@ class KeyValueMachine final : public StateMachine {
   MachineState state_;
   // Buffers that are kept between entries to reuse their memory
   Operation operation_;
-  std::string unused_reply_;  // buffer for replies that are not needed
-  Keyspace::Scratch scratch_;
-  KeyEvents events_;
-  std::function<void(std::vector<KeyEvent>)> on_events_;
+  std::string discarded_reply_buffer_;  // buffer for replies that are not needed
+  Keyspace::ScratchBuffers scratch_;
+  KeyEvents key_events_;
+  std::function<void(std::vector<KeyEvent>)> key_event_handler_;
   // The cost of all entries applied since startup, in the unit of Budget::work_bytes.
-  std::atomic<std::uint64_t> work_bytes_{0};
-  // A copy of `state_.time_ms` for other threads.
-  std::atomic<std::uint64_t> time_ms_{0};
-  std::atomic<bool> may_keys_expire_{false};
-  DatabaseNumbers databases_;
+  std::atomic<std::uint64_t> total_work_bytes_{0};
+  // A copy of `state_.applied_time_ms` for other threads.
+  std::atomic<std::uint64_t> applied_time_ms_{0};
+  std::atomic<bool> can_keys_expire_{false};
+  DatabaseStorageNumbers database_numbers_;
   // Digests of the applied writes, used to compare replicas.
   StateDigests digests_;
   // Reports the keys that have gained elements, so that blocked clients (BLPOP) can be woken.
-  GainReports gain_reports_;
+  ReadyKeyReports ready_key_reports_;
   // The reports of changed keys, which invalidate client-side caches.
   ChangeReports change_reports_;
-  KeyUses key_uses_;
-  UserChanges user_changes_;
+  KeyAccessTimes key_access_times_;
+  UserChangeQueue user_changes_;
   // Maintains the shard's key locks and key ownership.
-  GuardWriter guard_;
+  AccessStateWriter access_state_;
   // Records the rows that change while their keys move to another shard.
-  ChangeRecorder recorder_;
-  std::uint64_t batch_min_expiry_ms_ = Keyspace::kNever;  // earliest expiry time set by this batch
-  std::atomic<std::uint64_t> earliest_new_expiry_ms_{Keyspace::kNever};
+  ChangeRecorder change_recorder_;
+  std::uint64_t batch_min_expiry_ms_ =
+      Keyspace::kNeverExpires;  // earliest expiry time set by this batch
+  std::atomic<std::uint64_t> earliest_new_expiry_ms_{Keyspace::kNeverExpires};
   // The number of expiry times that entries have set since take_new_expiry_count() was last called.
   std::atomic<std::uint64_t> new_expiry_count_{0};
   // The most bytes that one log entry has written since the last take_largest_change_bytes().
@@ -230,14 +236,14 @@ class KeyValueMachine final : public StateMachine {
 };
 
 // The state machine of the system group: the cluster's members, and the slots of each group.
-class SystemMachine final : public StateMachine {
+class SystemStateMachine final : public StateMachine {
  public:
   using StateMachine::apply;
   [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
                                                    const std::vector<raft::Entry>& entries,
                                                    const ApplyOptions& options) override;
   [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override;
-  void committed() override { digests_.publish(); }
+  void on_batch_visible() override { digests_.publish_batch(); }
   [[nodiscard]] const StateDigests& digests() const { return digests_; }
   // Return the membership and the shard map as restore() read them, without later changes.
   [[nodiscard]] const std::optional<ClusterMembership>& restored_membership() const {
@@ -264,7 +270,7 @@ class SystemMachine final : public StateMachine {
 
 namespace detail {
 
-inline std::string_view payload(const raft::Entry& entry) {
+inline std::string_view entry_payload(const raft::Entry& entry) {
   return entry.data ? std::string_view(*entry.data) : std::string_view();
 }
 
@@ -282,10 +288,10 @@ inline Result<Outcome> apply_config_change(const raft::Entry& entry, MachineStat
 // records changes of the Raft configuration, and writes `state` into `batch`. `apply_entry` applies
 // a normal entry and adds to the cost of the batch.
 template <class ApplyOne>
-Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry> entries,
-                                       MachineState& state, StateDigests& digests,
-                                       std::string_view state_key, const ApplyOptions& options,
-                                       ApplyOne apply_entry) {
+Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raft::Entry> entries,
+                                               MachineState& state, StateDigests& digests,
+                                               std::string_view state_key,
+                                               const ApplyOptions& options, ApplyOne apply_entry) {
   digests.begin_batch();
   MachineState before = state;
   BatchCost cost;
@@ -307,20 +313,20 @@ Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry
     }
     const bool is_undone = outcome->kind == Outcome::Kind::kTooLarge;
     if (is_undone) {
-      batch.undo();
+      batch.roll_back();
       state = before;
       // undo() has also discarded the changes of the batch's earlier entries. Apply those entries
       // again, and leave this one out.
       if (!outcomes.empty()) {
-        return apply_all(batch, entries.first(outcomes.size()), state, digests, state_key, options,
-                         apply_entry);
+        return apply_entry_batch(batch, entries.first(outcomes.size()), state, digests, state_key,
+                                 options, apply_entry);
       }
     }
     outcomes.push_back(*std::move(outcome));
     state.applied_index = entry.index;
     state.applied_term = entry.term;
     digests.end_entry(state);
-    cost.is_first = false;
+    cost.is_first_entry = false;
     if (is_undone || cost.is_full) break;
   }
   batch.put(state_key, codec::encode(state));
@@ -329,40 +335,39 @@ Result<std::vector<Outcome>> apply_all(Batch& batch, std::span<const raft::Entry
 
 }  // namespace detail
 
-// ---- KeyValueMachine ----------------------------------------------------------------------------
+// ---- KeyValueStateMachine ----------------------------------------------------------------------------
 
-inline Result<MachineState> KeyValueMachine::restore(const OrderedMap& map) {
-  Result<MachineState> state = detail::read_state(map, kDataStateKey);
+inline Result<MachineState> KeyValueStateMachine::restore(const OrderedMap& map) {
+  Result<MachineState> state = detail::read_machine_state(map, kMachineStateRowKey);
   if (!state) return state;
   if (Result<void> read = restore_users(map, user_changes_); !read) return read.error();
-  if (Result<void> read = guard_.restore(map); !read) return read.error();
-  recorder_.record(0);
+  if (Result<void> read = access_state_.load_from_rows(map); !read) return read.error();
+  change_recorder_.set_recorded_move(0);
   user_changes_.publish();
   state_ = *state;
-  digests_.restart(state_);
-  batch_min_expiry_ms_ = Keyspace::kNever;
-  databases_.begin_renumbering(state_.databases);
-  gain_reports_.begin_batch();
-  gain_reports_.mark_all_changed();
+  digests_.reset_to_state(state_);
+  batch_min_expiry_ms_ = Keyspace::kNeverExpires;
+  database_numbers_.begin_renumbering(state_.databases);
+  ready_key_reports_.begin_batch();
+  ready_key_reports_.mark_all_changed();
   change_reports_.begin_batch();
-  change_reports_.batch().add_all();
+  change_reports_.batch_report().mark_all_changed();
   return state;
 }
 
-inline void KeyValueMachine::publish() {
-  databases_.publish(state_.databases);
-  time_ms_ = state_.time_ms;
-  may_keys_expire_ = state_.key_count != 0 && !state_.imports_all();
-  const std::uint64_t next_ms = std::exchange(batch_min_expiry_ms_, Keyspace::kNever);
+inline void KeyValueStateMachine::publish_applied_state() {
+  database_numbers_.publish(state_.databases);
+  applied_time_ms_ = state_.time_ms;
+  can_keys_expire_ = state_.key_count != 0 && !state_.is_importing_all_databases();
+  const std::uint64_t next_ms = std::exchange(batch_min_expiry_ms_, Keyspace::kNeverExpires);
   std::uint64_t soonest_ms = earliest_new_expiry_ms_;
   while (next_ms < soonest_ms &&
          !earliest_new_expiry_ms_.compare_exchange_weak(soonest_ms, next_ms)) {
   }
 }
 
-inline Result<std::vector<Outcome>> KeyValueMachine::apply(Batch& batch,
-                                                           const std::vector<raft::Entry>& entries,
-                                                           const ApplyOptions& options) {
+inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
+    Batch& batch, const std::vector<raft::Entry>& entries, const ApplyOptions& options) {
   std::uint64_t work_bytes = 0;
   const auto apply = [&](const raft::Entry& entry, BatchCost& cost) {
     const std::uint64_t before_bytes = cost.work_bytes;
@@ -370,41 +375,44 @@ inline Result<std::vector<Outcome>> KeyValueMachine::apply(Batch& batch,
     work_bytes += cost.work_bytes - before_bytes;
     return outcome;
   };
-  gain_reports_.begin_batch();
+  ready_key_reports_.begin_batch();
   change_reports_.begin_batch();
   user_changes_.begin_batch();
-  guard_.begin_batch();
-  auto outcomes =
-      detail::apply_all(batch, entries, state_, digests_, kDataStateKey, options, apply);
-  outcomes ? databases_.begin_renumbering(state_.databases) : undo_sharding_state();
-  work_bytes_ += work_bytes;
+  access_state_.begin_batch();
+  auto outcomes = detail::apply_entry_batch(batch, entries, state_, digests_, kMachineStateRowKey,
+                                            options, apply);
+  outcomes ? database_numbers_.begin_renumbering(state_.databases) : undo_sharding_state();
+  total_work_bytes_ += work_bytes;
   free_large_buffers();
   return outcomes;
 }
 
 // Returns the rows to prefetch for `entries`: the main row of each key that their commands name.
-inline std::vector<std::string> KeyValueMachine::rows_to_read(
+inline std::vector<std::string> KeyValueStateMachine::rows_to_prefetch(
     const std::vector<raft::Entry>& entries) const {
-  constexpr std::size_t kMaxRows = 4096;  // more rows could evict each other from the caches
+  constexpr std::size_t kMaxPrefetchRows =
+      4096;  // more rows could evict each other from the caches
   std::vector<std::string> rows;
   const auto add = [&](std::uint32_t database, std::span<const std::string_view> keys) {
     if (database >= kMaxDatabases) return;
-    for (const std::string_view key : keys.first(std::min(keys.size(), kMaxRows - rows.size()))) {
-      value_key(databases_.number(database), slot_of(key), key, rows.emplace_back());
+    for (const std::string_view key :
+         keys.first(std::min(keys.size(), kMaxPrefetchRows - rows.size()))) {
+      build_value_row_key(database_numbers_.storage_number(database), slot_of(key), key,
+                          rows.emplace_back());
     }
   };
   Operation operation;
   for (const raft::Entry& entry : entries) {
-    if (rows.size() == kMaxRows) break;
+    if (rows.size() == kMaxPrefetchRows) break;
     if (entry.type != raft::EntryType::kNormal) continue;
-    if (!codec::decode_operation_into(operation, detail::payload(entry))) continue;
+    if (!codec::decode_operation_into(operation, detail::entry_payload(entry))) continue;
     const std::span<const std::string_view> args = operation.arguments;
     const OperationType type = operation.type;
     if (type == OperationType::kSet && !args.empty()) add(0, args.first(1));
     if (type == OperationType::kDelete) add(0, args);
     if (type == OperationType::kCommand) add(operation.database, kv::keys_of(args));
     if (type != OperationType::kTransaction && type != OperationType::kScripts) continue;
-    const TransactionRecord transaction = read_transaction(args).value_or(TransactionRecord{});
+    const TransactionRecord transaction = decode_transaction(args).value_or(TransactionRecord{});
     for (const auto& command : transaction.commands) {
       add(command.database, kv::keys_of(command.args));
     }
@@ -413,45 +421,47 @@ inline std::vector<std::string> KeyValueMachine::rows_to_read(
 }
 
 // Frees the reusable buffers if a large operation has made them grow.
-inline void KeyValueMachine::free_large_buffers() {
+inline void KeyValueStateMachine::free_large_buffers() {
   if (operation_.arguments.capacity() > kMaxRetainedArguments) {
     std::vector<std::string_view>().swap(operation_.arguments);
   }
-  if (unused_reply_.capacity() > Keyspace::Scratch::kMaxRetainedBytes)
-    std::string().swap(unused_reply_);
+  if (discarded_reply_buffer_.capacity() > Keyspace::ScratchBuffers::kMaxRetainedBytes)
+    std::string().swap(discarded_reply_buffer_);
   scratch_.free_large_buffers();
 }
 
-inline Result<Outcome> KeyValueMachine::apply_entry(Batch& batch, const raft::Entry& entry,
-                                                    const ApplyOptions& options, BatchCost& cost) {
-  const auto decoded = codec::decode_operation_into(operation_, detail::payload(entry));
+inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raft::Entry& entry,
+                                                         const ApplyOptions& options,
+                                                         BatchCost& cost) {
+  const auto decoded = codec::decode_operation_into(operation_, detail::entry_payload(entry));
   if (!decoded) return decoded.error();
   state_.time_ms = std::max(state_.time_ms, operation_.time_ms);
   // Never lower the cluster's version: a new leader may not know yet that it has risen.
   state_.cluster_version = operation_.cluster_version =
       std::max(state_.cluster_version, operation_.cluster_version);
-  const std::string_view bytes = detail::payload(entry);
-  const bool is_guarded = guard_->version != 0;
-  const bool is_recorded = is_guarded && guard_->ownership->role == Ownership::Role::kSending &&
-                           recorder_.is_recording(guard_->ownership->move);
-  if (is_recorded) recorder_.begin_entry(batch, *guard_->ownership, state_);
-  Keyspace keys(is_recorded ? recorder_ : batch, state_, entry.index, scratch_,
-                budget_of(operation_, bytes.size(), options.is_urgent, cost.is_first));
-  if (is_recorded) keys.report_to(recorder_);
-  if (is_guarded) keys.set_collection_id_tag(guard_->ownership->id_tag);
-  keys.report_to(gain_reports_);
-  keys.report_to(change_reports_);
-  keys.report_to(key_uses_);
-  events_.begin_entry(entry.index, operation_.after_message);
-  keys.report_to(events_);
+  const std::string_view bytes = detail::entry_payload(entry);
+  const bool is_guarded = access_state_->version != 0;
+  const bool is_recorded = is_guarded &&
+                           access_state_->ownership->role == Ownership::Role::kSending &&
+                           change_recorder_.is_recording(access_state_->ownership->move);
+  if (is_recorded) change_recorder_.begin_entry(batch, *access_state_->ownership, state_);
+  Keyspace keys(is_recorded ? change_recorder_ : batch, state_, entry.index, scratch_,
+                budget_of(operation_, bytes.size(), options.is_urgent, cost.is_first_entry));
+  if (is_recorded) keys.attach_observer(change_recorder_);
+  if (is_guarded) keys.set_collection_id_tag(access_state_->ownership->id_tag);
+  keys.attach_observer(ready_key_reports_);
+  keys.attach_observer(change_reports_);
+  keys.attach_observer(key_access_times_);
+  key_events_.begin_entry(entry.index, operation_.after_message);
+  keys.attach_observer(key_events_);
   const bool is_awaited = options.awaited.includes(entry.index);
   Result<Outcome> outcome =
-      !is_guarded || guard_.admit(operation_, entry.index, keys.unlimited_rows())
-          ? apply_operation({operation_, keys, options, is_awaited, cost.is_first})
+      !is_guarded || access_state_.try_admit_entry(operation_, entry.index, keys.unlimited_rows())
+          ? apply_operation({operation_, keys, options, is_awaited, cost.is_first_entry})
           : Outcome{.kind = Outcome::Kind::kRetry,
                     .reply = std::string(is_awaited ? bytes : ""),
                     .detail = entry.index};
-  if (keys.is_too_large()) {
+  if (keys.is_row_budget_exceeded()) {
     if (options.is_urgent) return detail::too_slow_error();
     outcome = Outcome{Outcome::Kind::kTooLarge, 0, {}};
   } else if (keys.failed()) {
@@ -459,44 +469,45 @@ inline Result<Outcome> KeyValueMachine::apply_entry(Batch& batch, const raft::En
   }
   if (!outcome) return outcome;
   if (outcome->kind == Outcome::Kind::kTooLarge) {
-    if (keys.rows().work_left_bytes() == 0) outcome->detail = Outcome::kOutOfSteps;
-    // Undo the side effects of the batch. apply_all() then applies its earlier entries again.
-    events_.drop_events_from(entry.index);
-    gain_reports_.undo();
-    change_reports_.undo();
+    if (keys.rows().remaining_work_units() == 0) outcome->detail = Outcome::kOutOfSteps;
+    // Undo the side effects of the batch. apply_entry_batch() then applies its earlier entries again.
+    key_events_.drop_events_from(entry.index);
+    ready_key_reports_.discard_batch_report();
+    change_reports_.discard_batch_report();
     undo_sharding_state();
     user_changes_.begin_batch();
   } else {
-    digests_.set_changes_hash(keys.changes_hash());
+    digests_.set_entry_changes_hash(keys.changes_hash());
     if (keys.written_bytes() > largest_change_bytes_) largest_change_bytes_ = keys.written_bytes();
   }
-  add_cost(keys, *outcome, options, cost);
+  add_entry_cost(keys, *outcome, options, cost);
   if (options.is_urgent && cost.is_full) return detail::too_slow_error();
   batch_min_expiry_ms_ = std::min(batch_min_expiry_ms_, keys.earliest_new_expiry_ms());
   if (keys.new_expiry_count() != 0) new_expiry_count_ += keys.new_expiry_count();
   return outcome;
 }
 
-inline void KeyValueMachine::add_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
-                                      BatchCost& cost) {
-  const LimitedBatch& rows = keys.rows();
-  const std::uint64_t counted_bytes = std::min(rows.work_bytes(), rows.budget().work_bytes);
-  const std::uint64_t work_bytes = counted_bytes + keys.scripts().uncounted_work_bytes;
-  outcome.was_slow = counted_bytes > kSlowWorkBytes;
-  cost.size_bytes += outcome.reply.size() + outcome.called.size() + keys.cost_bytes();
+inline void KeyValueStateMachine::add_entry_cost(Keyspace& keys, Outcome& outcome,
+                                                 const ApplyOptions& options, BatchCost& cost) {
+  const BudgetedBatch& rows = keys.rows();
+  const std::uint64_t counted_bytes = std::min(rows.used_work_units(), rows.budget().work_units);
+  const std::uint64_t work_bytes = counted_bytes + keys.compile_tracker().uncounted_work_bytes;
+  outcome.was_slow = counted_bytes > kSlowEntryWork;
+  cost.size_bytes +=
+      outcome.reply.size() + outcome.called_commands.size() + keys.charged_memory_bytes();
   cost.work_bytes += work_bytes;
   const bool is_long = options.is_urgent
-                           ? cost.work_bytes > kEventLoopBatchWorkBytes
-                           : cost.work_bytes > kBatchWorkBytes || work_bytes > kEndsBatchWorkBytes;
+                           ? cost.work_bytes > kEventLoopBatchWorkLimit
+                           : cost.work_bytes > kMaxBatchWork || work_bytes > kBatchEndingEntryWork;
   cost.is_full = is_long || cost.size_bytes > options.max_batch_bytes;
 }
 
 // Returns an entry's limits for memory and work. If the first entry of a batch exceeds its limits,
 // it fails. If a later entry does, it is applied again as the first entry of the next batch.
-inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t entry_bytes,
-                                         bool is_urgent, bool is_first) {
-  if (is_urgent) return {kEventLoopMemoryBytes, kEventLoopWorkBytes, true};
-  Budget budget{kMaxMemoryBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
+inline Budget KeyValueStateMachine::budget_of(const Operation& operation, std::size_t entry_bytes,
+                                              bool is_urgent, bool is_first) {
+  if (is_urgent) return {kEventLoopMemoryBytes, kEventLoopEntryWorkLimit, true};
+  Budget budget{kBaseEntryMemoryBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
   // SET and DEL are small and remove_expired() limits itself, so they need no work limit.
   const bool has_limit =
       !is_set_or_delete(operation.type) && operation.type != OperationType::kRemoveExpired;
@@ -505,25 +516,25 @@ inline Budget KeyValueMachine::budget_of(const Operation& operation, std::size_t
     budget.change_overhead_bytes = kChangeOverheadBytes;
   }
   if (!is_first) {
-    budget.work_bytes = kSlowWorkBytes;
+    budget.work_units = kSlowEntryWork;
   } else if (has_limit) {
-    constexpr std::uint64_t kCopiesOfValue = 8;  // allow copying a maximum-size value 8 times
+    constexpr std::uint64_t kMaxValueCopies = 8;  // allow copying a maximum-size value 8 times
     const std::uint64_t steps =
         operation.max_steps != 0 ? operation.max_steps : Operation::kDefaultMaxSteps;
-    budget.work_bytes =
-        std::max(steps * kWorkPerStep, kCopiesOfValue * operation.max_value_size_bytes);
+    budget.work_units =
+        std::max(steps * kWorkPerLuaInstruction, kMaxValueCopies * operation.max_value_size_bytes);
   }
   return budget;
 }
 
-inline Result<Outcome> KeyValueMachine::apply_operation(const EntryContext& work) {
-  const auto& [operation, keys, options, is_awaited, is_first] = work;
+inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext& work) {
+  const auto& [operation, keys, options, is_awaited, is_first_in_batch] = work;
   switch (operation.type) {
     case OperationType::kSet:
       if (operation.arguments.size() != 2) return Error{"SET needs a key and a value"};
-      return set(operation, keys);
+      return apply_set(operation, keys);
     case OperationType::kDelete:
-      return del(operation, keys);
+      return apply_delete(operation, keys);
     case OperationType::kCommand:
       if (operation.database >= kMaxDatabases) return Error{"its database does not exist"};
       keys.select(operation.database);
@@ -531,10 +542,10 @@ inline Result<Outcome> KeyValueMachine::apply_operation(const EntryContext& work
     case OperationType::kTransaction:
       return run_transaction(work);
     case OperationType::kScripts: {
-      CalledCommands called(operation.is_monitored, operation.tracks_keys);
-      if (is_awaited) keys.report_to(called);
+      ScriptCallRecorder called(operation.is_monitored, operation.tracks_keys);
+      if (is_awaited) keys.attach_observer(called);
       Result<Outcome> outcome = run_transaction(work);
-      if (outcome) outcome->called = called.report();
+      if (outcome) outcome->called_commands = called.encode_report();
       return outcome;
     }
     case OperationType::kOutbox:
@@ -545,13 +556,13 @@ inline Result<Outcome> KeyValueMachine::apply_operation(const EntryContext& work
       return apply_commit_step(work);
     case OperationType::kMoveStep:
       if (options.is_urgent) return detail::too_slow_error();
-      return MoveSteps(keys, state_, guard_).apply(operation);
-    case OperationType::kTime:
+      return MoveStepApplier(keys, state_, access_state_).apply(operation);
+    case OperationType::kAdvanceClock:
       return Outcome{};
     case OperationType::kRemoveExpired:
       return remove_expired(operation, keys);
-    case OperationType::kKeepRemovals:
-      if (state_.removals_since == Index{}) state_.removals_since = keys.index();
+    case OperationType::kTrackRemovals:
+      if (state_.removals_since == Index{}) state_.removals_since = keys.entry_index();
       return Outcome{};
     case OperationType::kUsers:
       return change_users(operation, keys);
@@ -561,64 +572,69 @@ inline Result<Outcome> KeyValueMachine::apply_operation(const EntryContext& work
   }
 }
 
-inline Outcome KeyValueMachine::set(const Operation& operation, Keyspace& keys) {
-  if (keys.is_read_only()) return {Outcome::Kind::kReply, 0, std::string(kImportingReply)};
-  static constexpr std::array<std::string_view, 1> kName = {"set"};
-  keys.begin_command(kName);
+inline Outcome KeyValueStateMachine::apply_set(const Operation& operation, Keyspace& keys) {
+  if (keys.is_locked_by_import())
+    return {Outcome::Kind::kReply, 0, std::string(kImportInProgressReply)};
+  static constexpr std::array<std::string_view, 1> kSetCommandName = {"set"};
+  keys.begin_command_events(kSetCommandName);
   keys.put(operation.arguments[0], operation.arguments[1], std::nullopt);
   return Outcome{};
 }
 
-inline Outcome KeyValueMachine::del(const Operation& operation, Keyspace& keys) {
-  if (keys.is_read_only()) return {Outcome::Kind::kReply, 0, std::string(kImportingReply)};
+inline Outcome KeyValueStateMachine::apply_delete(const Operation& operation, Keyspace& keys) {
+  if (keys.is_locked_by_import())
+    return {Outcome::Kind::kReply, 0, std::string(kImportInProgressReply)};
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
   for (const std::string_view key : operation.arguments) {
-    if (keys.is_too_large()) break;
+    if (keys.is_row_budget_exceeded()) break;
     outcome.integer += keys.erase(key) ? 1 : 0;
   }
   return outcome;
 }
 
-inline Result<void> KeyValueMachine::run(const EntryContext& work,
-                                         std::span<const std::string_view> args, std::string& reply,
-                                         const Budget* budget) {
+inline Result<void> KeyValueStateMachine::execute_command(const EntryContext& work,
+                                                          std::span<const std::string_view> args,
+                                                          std::string& reply,
+                                                          const Budget* budget) {
   const std::uint64_t max_value_size_bytes = work.operation.max_value_size_bytes;
   const bool known =
       !args.empty() &&
-      kv::apply_command({work.keys, args, max_value_size_bytes, reply, budget,
-                         work.is_awaited || budget != nullptr, work.operation.max_key_size_bytes,
-                         resp::Protocol::kResp3, work.operation.permissions,
-                         work.operation.has_waited, work.operation.max_memory_bytes,
-                         scope_of(work.operation.scope, work.keys.database(), args),
-                         work.operation.disk_state});
+      kv::apply_command(
+          {work.keys, args, max_value_size_bytes, reply, budget,
+           work.is_awaited || budget != nullptr, work.operation.max_key_size_bytes,
+           resp::Protocol::kResp3, work.operation.permissions, work.operation.has_waited,
+           work.operation.max_memory_bytes,
+           key_scope_of_command(work.operation.scope, work.keys.selected_database(), args),
+           work.operation.disk_state});
   if (known) return {};
   return Error{"this version of seshat does not know the command '" +
                std::string(args.empty() ? std::string_view() : args[0]) +
                "': use the newer version that wrote it"};
 }
 
-inline Result<Outcome> KeyValueMachine::run_single_command(const EntryContext& work) {
+inline Result<Outcome> KeyValueStateMachine::run_single_command(const EntryContext& work) {
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
-  unused_reply_.clear();
-  std::string& reply = work.is_awaited ? outcome.reply : unused_reply_;
-  const Result<void> done = run(work, work.operation.arguments, reply);
+  discarded_reply_buffer_.clear();
+  std::string& reply = work.is_awaited ? outcome.reply : discarded_reply_buffer_;
+  const Result<void> done = execute_command(work, work.operation.arguments, reply);
   if (!done) return done.error();
   return outcome;
 }
 
-inline Result<Outcome> KeyValueMachine::run_transaction(const EntryContext& work) {
-  const auto transaction = read_transaction(work.operation.arguments);
+inline Result<Outcome> KeyValueStateMachine::run_transaction(const EntryContext& work) {
+  const auto transaction = decode_transaction(work.operation.arguments);
   if (!transaction) return Error{"a transaction is damaged"};
   for (const auto& [key, token] : transaction->watched) {
-    if (!work.keys.is_unchanged(key, token)) return Outcome{Outcome::Kind::kNone, 0, {}};
+    if (!work.keys.is_watched_key_unchanged(key, token))
+      return Outcome{Outcome::Kind::kNone, 0, {}};
   }
-  return run_commands(work, *transaction);
+  return run_transaction_commands(work, *transaction);
 }
 
 // Runs the commands of a transaction. Replies count towards its size limit even if no client waits,
 // so that all replicas agree. Error texts do not count, because they may differ between releases.
-inline Result<Outcome> KeyValueMachine::run_commands(const EntryContext& work,
-                                                     const TransactionRecord& transaction) {
+inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
+    const EntryContext& work, const TransactionRecord& transaction) {
   std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
   if (work.options.is_urgent) max_bytes = std::min(max_bytes, work.options.max_batch_bytes);
   const std::uint64_t max_total_bytes =
@@ -628,83 +644,87 @@ inline Result<Outcome> KeyValueMachine::run_commands(const EntryContext& work,
   std::uint64_t reply_values = 0;
   for (const auto& [database, args] : transaction.commands) {
     work.keys.select(database);
-    unused_reply_.clear();
-    std::string& reply = work.is_awaited ? replies.reply : unused_reply_;
+    discarded_reply_buffer_.clear();
+    std::string& reply = work.is_awaited ? replies.reply : discarded_reply_buffer_;
     const std::size_t begin = reply.size();
     const std::uint64_t left_bytes = max_bytes - reply_bytes;
     const Budget budget{left_bytes, left_bytes * Keyspace::kCopyCostDivisor};
-    const Result<void> done = run(work, args, reply, &budget);
+    const Result<void> done = execute_command(work, args, reply, &budget);
     if (!done) return done.error();
     const std::string_view new_reply = std::string_view(reply).substr(begin);
     const bool is_version_1_0 = work.keys.cluster_version() == ClusterVersion::k1_0;
     if (!new_reply.starts_with('-') || (!is_version_1_0 && new_reply.size() > kMaxErrorBytes))
       reply_bytes += new_reply.size();
-    const std::uint64_t values = count_values(new_reply);
+    const std::uint64_t values = count_resp_values(new_reply);
     (void)work.keys.rows().count_work(kWorkPerReplyValue * values);
     reply_values += values;
     if (!is_version_1_0 && (reply_bytes > max_bytes || reply_values > max_reply_values(max_bytes)))
-      work.keys.exceed_budget(Outcome::kReplyTooLarge);
-    const bool is_exceeded = work.keys.has_exceeded_budget() || work.keys.is_too_large();
-    if (!is_exceeded && reply_bytes + work.keys.cost_bytes() <= max_total_bytes) continue;
+      work.keys.mark_limit_exceeded(Outcome::kReplyTooLarge);
+    const bool is_exceeded = work.keys.has_exceeded_limit() || work.keys.is_row_budget_exceeded();
+    if (!is_exceeded && reply_bytes + work.keys.charged_memory_bytes() <= max_total_bytes) continue;
     if (work.options.is_urgent) return detail::too_slow_error();
     return Outcome{.kind = Outcome::Kind::kTooLarge, .detail = work.keys.exceeded_limit()};
   }
-  if (events_.has_published()) replies.detail = work.keys.index();
+  if (key_events_.has_published_message()) replies.detail = work.keys.entry_index();
   return replies;
 }
 
-inline Result<Outcome> KeyValueMachine::apply_commit_step(const EntryContext& work) {
+inline Result<Outcome> KeyValueStateMachine::apply_commit_step(const EntryContext& work) {
   const auto run_part = [&](const Operation& operation, const TransactionRecord& part,
                             Keyspace& keys) {
-    return run_commands({operation, keys, work.options, work.is_awaited}, part);
+    return run_transaction_commands({operation, keys, work.options, work.is_awaited}, part);
   };
   const auto budget = [&](const Operation& operation, std::size_t size_bytes) {
-    return budget_of(operation, size_bytes, work.options.is_urgent, work.is_first);
+    return budget_of(operation, size_bytes, work.options.is_urgent, work.is_first_in_batch);
   };
-  return CommitSteps{work.keys, state_, guard_, run_part, budget}.apply(work.operation);
+  return CommitStepApplier{work.keys, state_, access_state_, run_part, budget}.apply(
+      work.operation);
 }
 
-inline Result<Outcome> KeyValueMachine::run_outbox(const EntryContext& work) {
-  const std::optional<outbox::Record> record = outbox::read_record(work.operation.arguments);
+inline Result<Outcome> KeyValueStateMachine::run_outbox(const EntryContext& work) {
+  const std::optional<outbox::CommandBatch> record =
+      outbox::decode_command_batch(work.operation.arguments);
   if (!record) return Error{"the commands of an outbox are damaged"};
-  std::map<std::string, outbox::Mark> marks;
-  const auto mark_at = [&](const std::string& key) -> outbox::Mark& {
+  std::map<std::string, outbox::DeliveryProgress> marks;
+  const auto mark_at = [&](const std::string& key) -> outbox::DeliveryProgress& {
     const auto [at, is_new] = marks.try_emplace(key);
     std::string row;
     const Lookup lookup = is_new ? work.keys.rows().get(key, row) : Lookup::kAbsent;
-    if (lookup == Lookup::kFound) at->second = outbox::Mark(row);
-    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) work.keys.fail();
+    if (lookup == Lookup::kFound) at->second = outbox::DeliveryProgress(row);
+    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) work.keys.mark_read_failed();
     return at->second;
   };
   std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
   if (work.options.is_urgent) max_bytes = std::min(max_bytes, work.options.max_batch_bytes);
   const Budget budget{max_bytes, max_bytes * Keyspace::kCopyCostDivisor};  // limits for scripts
   for (const auto& [id, database, args] : record->rows) {
-    outbox::Mark& mark =
-        mark_at(outbox::mark_key(outbox::unit_of_row(database, args), record->source));
-    if (work.keys.is_too_large() || !mark.advance(record->batch, id)) continue;
-    if (outbox::is_publish(args)) {
+    outbox::DeliveryProgress& mark = mark_at(
+        outbox::progress_key(outbox::key_unit_of_command(database, args), record->source_table));
+    if (work.keys.is_row_budget_exceeded() || !mark.try_advance_to(record->batch_number, id))
+      continue;
+    if (outbox::is_publish_command(args)) {
       work.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
       continue;
     }
     work.keys.select(database);
-    unused_reply_.clear();
-    const Result<void> done =
-        run({work.operation, work.keys, work.options, true}, args, unused_reply_,
-            has_scripts(work.operation.type) ? &budget : nullptr);
+    discarded_reply_buffer_.clear();
+    const Result<void> done = execute_command({work.operation, work.keys, work.options, true}, args,
+                                              discarded_reply_buffer_,
+                                              has_scripts(work.operation.type) ? &budget : nullptr);
     if (!done) return done.error();
-    if (work.keys.has_exceeded_budget()) {
+    if (work.keys.has_exceeded_limit()) {
       if (work.options.is_urgent) return detail::too_slow_error();
       return Outcome{Outcome::Kind::kTooLarge, 0, {}};
     }
     if (has_scripts(work.operation.type))
-      (void)work.keys.rows().count_work(kWorkPerReplyValue * count_values(unused_reply_));
-    mark.record_reply(unused_reply_);
+      (void)work.keys.rows().count_work(kWorkPerReplyValue *
+                                        count_resp_values(discarded_reply_buffer_));
+    mark.record_if_error(discarded_reply_buffer_);
   }
   Outcome errors{Outcome::Kind::kReply};
   for (const auto& [key, mark] : marks) {
-    work.keys.rows().put(key, mark.row());
-    errors.reply += mark.errors_of_batch(record->batch);
+    work.keys.rows().put(key, mark.serialize());
+    errors.reply += mark.errors_of_batch(record->batch_number);
   }
   return errors;
 }
@@ -712,66 +732,70 @@ inline Result<Outcome> KeyValueMachine::run_outbox(const EntryContext& work) {
 // Removes those of the operation's keys that have expired by the state machine's time. Skips keys
 // whose database was flushed since the leader found them. If large values make the removal slow,
 // the remaining keys are left to a later entry (Expiry::done).
-inline Result<Outcome> KeyValueMachine::remove_expired(const Operation& operation, Keyspace& keys) {
+inline Result<Outcome> KeyValueStateMachine::remove_expired(const Operation& operation,
+                                                            Keyspace& keys) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
   ArgumentReader in(operation.arguments);
-  while (!in.at_end() && keys.rows().work_bytes() <= kBatchWorkBytes) {
-    const auto number = in.number<std::uint32_t>();
-    const auto key = in.take(1);
+  while (!in.at_end() && keys.rows().used_work_units() <= kMaxBatchWork) {
+    const auto number = in.take_number<std::uint32_t>();
+    const auto key = in.take_arguments(1);
     if (in.failed()) return Error{"an expired key has no database"};
-    if (!keys.select_number(number) || keys.is_read_only()) continue;
+    if (!keys.select_by_number(number) || keys.is_locked_by_import()) continue;
     constexpr std::uint64_t kAnyRoutingEpoch = ~std::uint64_t{0};
-    if (guard_->version != 0 && guard_->check({{lock_of(keys.database(), key[0])}, false, true},
-                                              kAnyRoutingEpoch) != Guard::Verdict::kFree) {
+    if (access_state_->version != 0 &&
+        access_state_->check_access({{lock_id_of(keys.selected_database(), key[0])}, false, true},
+                                    kAnyRoutingEpoch) != ShardAccessState::Admission::kAllowed) {
       keys.postpone_expiry(key[0]);
       continue;
     }
     outcome.integer += keys.remove_if_expired(key[0]) ? 1 : 0;
-    while (keys.rows().work_bytes() <= kBatchWorkBytes && keys.remove_expired_fields(key[0])) {
+    while (keys.rows().used_work_units() <= kMaxBatchWork && keys.remove_expired_fields(key[0])) {
     }
   }
   return outcome;
 }
 
-inline Result<Outcome> KeyValueMachine::change_users(const Operation& operation, Keyspace& keys) {
-  if (!are_valid_user_arguments(operation.arguments)) return Error{"a change of users is damaged"};
+inline Result<Outcome> KeyValueStateMachine::change_users(const Operation& operation,
+                                                          Keyspace& keys) {
+  if (!is_valid_user_change(operation.arguments)) return Error{"a change of users is damaged"};
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   resp::Writer reply(outcome.reply, resp::Protocol::kResp3);
-  if (apply_users(keys.rows(), operation.arguments, user_changes_, reply, keys.cluster_version()))
+  if (apply_user_change(keys.rows(), operation.arguments, user_changes_, reply,
+                        keys.cluster_version()))
     return outcome;
   return Error{"the users can't be read"};
 }
 
-// ---- SystemMachine ------------------------------------------------------------------------------
+// ---- SystemStateMachine ------------------------------------------------------------------------------
 
-inline Result<MachineState> SystemMachine::restore(const OrderedMap& map) {
-  Result<MachineState> state = detail::read_state(map, kSystemStateKey);
+inline Result<MachineState> SystemStateMachine::restore(const OrderedMap& map) {
+  Result<MachineState> state = detail::read_machine_state(map, kSystemStateKey);
   if (!state) return state;
   Result<std::optional<ClusterMembership>> membership = read_membership(map);
   if (!membership) return membership.error();
   Result<std::optional<ShardMap>> shard_map = read_shard_map(map);
   if (!shard_map) return shard_map.error();
   state_ = *state;
-  digests_.restart(state_);
+  digests_.reset_to_state(state_);
   restored_membership_ = std::move(*membership);
   restored_shard_map_ = std::move(*shard_map);
   return state;
 }
 
-inline Result<std::vector<Outcome>> SystemMachine::apply(Batch& batch,
-                                                         const std::vector<raft::Entry>& entries,
-                                                         const ApplyOptions& options) {
+inline Result<std::vector<Outcome>> SystemStateMachine::apply(
+    Batch& batch, const std::vector<raft::Entry>& entries, const ApplyOptions& options) {
   const auto apply = [&](const raft::Entry& entry, BatchCost&) {
-    HashedBatch hashed(batch);
+    HashingBatch hashed(batch);
     Result<Outcome> outcome = apply_entry(hashed, entry);
-    digests_.set_changes_hash(hashed.changes_hash());
+    digests_.set_entry_changes_hash(hashed.changes_hash());
     return outcome;
   };
-  return detail::apply_all(batch, entries, state_, digests_, kSystemStateKey, options, apply);
+  return detail::apply_entry_batch(batch, entries, state_, digests_, kSystemStateKey, options,
+                                   apply);
 }
 
-inline Result<Outcome> SystemMachine::apply_entry(Batch& batch, const raft::Entry& entry) {
-  Result<Operation> operation = codec::decode_operation(detail::payload(entry));
+inline Result<Outcome> SystemStateMachine::apply_entry(Batch& batch, const raft::Entry& entry) {
+  Result<Operation> operation = codec::decode_operation(detail::entry_payload(entry));
   if (!operation) return operation.error();
   if (operation->arguments.size() != 1) return Error{"a system operation has one argument"};
   state_.time_ms = std::max(state_.time_ms, operation->time_ms);
@@ -788,7 +812,7 @@ inline Result<Outcome> SystemMachine::apply_entry(Batch& batch, const raft::Entr
 
 // Stores a new membership if its version directly follows the current one; the outcome is then 1.
 // Otherwise, as when two leaders have proposed changes, the outcome is 0 and the proposer retries.
-inline Result<Outcome> SystemMachine::set_membership(Batch& batch, std::string_view record) {
+inline Result<Outcome> SystemStateMachine::set_membership(Batch& batch, std::string_view record) {
   Result<ClusterMembership> next = codec::decode_membership(record);
   if (!next) return next.error();
   Result<std::optional<ClusterMembership>> now = read_membership(batch);
@@ -801,7 +825,7 @@ inline Result<Outcome> SystemMachine::set_membership(Batch& batch, std::string_v
 
 // Stores a new shard map. Checks first that the record can be decoded, because a node can't restart
 // with an unreadable shard map.
-inline Result<Outcome> SystemMachine::set_shard_map(Batch& batch, std::string_view record) {
+inline Result<Outcome> SystemStateMachine::set_shard_map(Batch& batch, std::string_view record) {
   const Result<ShardMap> shard_map = codec::decode_shard_map(record);
   if (!shard_map) return shard_map.error();
   batch.put(kShardMapKey, record);

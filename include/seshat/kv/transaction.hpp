@@ -45,54 +45,55 @@ class TransactionQueue {
  public:
   using Words = std::vector<std::string>;  // a command's name and arguments
   // A command that was queued after MULTI.
-  struct Queued {
+  struct QueuedCommand {
     const Command* command;
     Words words;
   };
   static constexpr std::size_t kMaxWatchedKeys = 4096;
 
   // Returns whether MULTI has begun a transaction that has not ended yet.
-  [[nodiscard]] bool active() const { return is_in_multi_; }
+  [[nodiscard]] bool is_in_multi() const { return is_in_multi_; }
   // Returns whether a command could not be queued, so that EXEC will refuse the transaction.
-  [[nodiscard]] bool broken() const { return must_abort_; }
+  [[nodiscard]] bool must_abort() const { return must_abort_; }
   // Returns whether EXEC has commands to execute or watched keys to check.
-  [[nodiscard]] bool has_work() const {
+  [[nodiscard]] bool has_work_for_exec() const {
     return is_in_multi_ && !must_abort_ && (!commands_.empty() || !watched_keys_.empty());
   }
-  [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
+  [[nodiscard]] std::size_t queued_commands_bytes() const { return queued_commands_bytes_; }
   // Returns the memory that the queue uses, including watched keys.
   [[nodiscard]] std::size_t memory_bytes() const {
-    return size_bytes_ + commands_.capacity() * sizeof(Queued) + watched_bytes_;
+    return queued_commands_bytes_ + commands_.capacity() * sizeof(QueuedCommand) +
+           watched_keys_bytes_;
   }
-  [[nodiscard]] const std::vector<Queued>& commands() const { return commands_; }
-  [[nodiscard]] std::vector<Queued> take_commands() { return std::exchange(commands_, {}); }
-  [[nodiscard]] const std::vector<WatchedKey>& watched() const { return watched_keys_; }
+  [[nodiscard]] const std::vector<QueuedCommand>& commands() const { return commands_; }
+  [[nodiscard]] std::vector<QueuedCommand> take_commands() { return std::exchange(commands_, {}); }
+  [[nodiscard]] const std::vector<WatchedKey>& watched_keys() const { return watched_keys_; }
 
   // Starts queuing commands, for MULTI. If a WATCH has failed, EXEC must refuse the transaction.
-  void begin() {
+  void begin_multi() {
     is_in_multi_ = true;
     must_abort_ = watch_failed_;
   }
   // Makes EXEC refuse the current transaction. Does nothing outside MULTI.
-  void mark_broken() { must_abort_ = is_in_multi_; }
+  void mark_for_abort() { must_abort_ = is_in_multi_; }
   // Returns the memory that a command with these arguments uses in the queue.
-  [[nodiscard]] static std::size_t size_of(std::span<const std::string_view> args) {
+  [[nodiscard]] static std::size_t command_size_bytes(std::span<const std::string_view> args) {
     std::size_t size_bytes = 0;
     for (const std::string_view arg : args) size_bytes += arg.size() + sizeof(std::string);
     return size_bytes;
   }
-  void queue(const Command& command, std::span<const std::string_view> args) {
+  void queue_command(const Command& command, std::span<const std::string_view> args) {
     commands_.push_back({&command, {args.begin(), args.end()}});
-    size_bytes_ += size_of(args);
+    queued_commands_bytes_ += command_size_bytes(args);
   }
   // Returns whether the client may watch `keys` more keys without exceeding the limit.
-  [[nodiscard]] bool may_watch(std::size_t keys) const {
+  [[nodiscard]] bool can_watch_more_keys(std::size_t keys) const {
     return watched_keys_.size() + keys <= kMaxWatchedKeys;
   }
   // Records that a WATCH has failed, so that the next EXEC refuses its transaction.
-  void fail_watch() {
+  void mark_watch_failed() {
     watch_failed_ = true;
-    mark_broken();
+    mark_for_abort();
   }
   // Adds a key to the watched keys. A key that is already watched keeps the token (the key's
   // version) from its first WATCH.
@@ -100,25 +101,25 @@ class TransactionQueue {
     for (const WatchedKey& known : watched_keys_) {
       if (known.key == watched.key && known.token.database == watched.token.database) return;
     }
-    watched_bytes_ += watched.key.size() + sizeof(WatchedKey);
+    watched_keys_bytes_ += watched.key.size() + sizeof(WatchedKey);
     watched_keys_.push_back(std::move(watched));
   }
   void unwatch() {
     watched_keys_.clear();
-    watched_bytes_ = 0;
+    watched_keys_bytes_ = 0;
     watch_failed_ = false;
   }
   // Ends the transaction, for EXEC and DISCARD. Discards the queued commands and watched keys.
-  void end() { *this = TransactionQueue(); }
+  void end_transaction() { *this = TransactionQueue(); }
 
  private:
   bool is_in_multi_ = false;
   bool must_abort_ = false;
   bool watch_failed_ = false;
-  std::size_t size_bytes_ = 0;  // total size of the queued commands
-  std::vector<Queued> commands_;
+  std::size_t queued_commands_bytes_ = 0;  // total size of the queued commands
+  std::vector<QueuedCommand> commands_;
   std::vector<WatchedKey> watched_keys_;
-  std::size_t watched_bytes_ = 0;
+  std::size_t watched_keys_bytes_ = 0;
 };
 
 // ---- In the log ---------------------------------------------------------------------------------
@@ -149,7 +150,7 @@ class ArgumentReader {
 
   // Consumes and returns the next `count` arguments. Marks the reader as failed if too few are
   // left.
-  [[nodiscard]] std::span<const std::string_view> take(std::uint64_t count) {
+  [[nodiscard]] std::span<const std::string_view> take_arguments(std::uint64_t count) {
     if (failed_ || count > unread_arguments_.size()) {
       failed_ = true;
       return {};
@@ -160,14 +161,14 @@ class ArgumentReader {
   }
   // Reads the next argument as a decimal number. If it is not one, sets failed() and returns 0.
   template <class Number = std::uint64_t>
-  [[nodiscard]] Number number() {
-    const auto text = take(1);
+  [[nodiscard]] Number take_number() {
+    const auto text = take_arguments(1);
     const auto number = failed_ ? std::nullopt : parse_number<Number>(text[0]);
     failed_ = !number;
     return number.value_or(0);
   }
-  [[nodiscard]] std::uint32_t database() {
-    const auto database = number<std::uint32_t>();
+  [[nodiscard]] std::uint32_t take_database_index() {
+    const auto database = take_number<std::uint32_t>();
     failed_ = failed_ || database >= kMaxDatabases;
     return failed_ ? 0 : database;
   }
@@ -180,7 +181,7 @@ class ArgumentReader {
 // Encodes a transaction as the arguments of a log entry. `numbers` receives the text of all numeric
 // arguments. The returned views point into `watched`, `numbers` and the commands' words, so the
 // caller must not change these afterwards.
-[[nodiscard]] inline std::vector<std::string_view> write_transaction(
+[[nodiscard]] inline std::vector<std::string_view> encode_transaction(
     const std::vector<WatchedKey>& watched, const std::vector<CommandInDatabase>& commands,
     std::vector<std::string>& numbers) {
   constexpr std::size_t kNumbersPerWatchToken = 5;
@@ -197,7 +198,7 @@ class ArgumentReader {
     add(key.token.is_present ? 1 : 0);
     add(key.token.watch_index.value);
     add(key.token.database);
-    add(key.token.number);
+    add(key.token.database_number);
   }
   for (const auto& [database, words] : commands) {
     add(database);
@@ -207,25 +208,25 @@ class ArgumentReader {
   return arguments;
 }
 
-// Decodes the result of write_transaction(). Returns nullopt if the arguments are malformed.
-[[nodiscard]] inline std::optional<TransactionRecord> read_transaction(
+// Decodes the result of encode_transaction(). Returns nullopt if the arguments are malformed.
+[[nodiscard]] inline std::optional<TransactionRecord> decode_transaction(
     std::span<const std::string_view> arguments) {
   ArgumentReader in(arguments);
   TransactionRecord record;
-  const std::uint64_t watched = in.number();
+  const std::uint64_t watched = in.take_number();
   for (std::uint64_t i = 0; i < watched && !in.failed(); ++i) {
-    const auto key = in.take(1);
+    const auto key = in.take_arguments(1);
     WatchToken token;
-    token.mod_index.value = in.number();
-    token.is_present = in.number() != 0;
-    token.watch_index.value = in.number();
-    token.database = in.database();
-    token.number = in.number<std::uint32_t>();
+    token.mod_index.value = in.take_number();
+    token.is_present = in.take_number() != 0;
+    token.watch_index.value = in.take_number();
+    token.database = in.take_database_index();
+    token.database_number = in.take_number<std::uint32_t>();
     if (!in.failed()) record.watched.emplace_back(key[0], token);
   }
   while (!in.failed() && !in.at_end()) {
-    const std::uint32_t database = in.database();
-    record.commands.push_back({database, in.take(in.number())});
+    const std::uint32_t database = in.take_database_index();
+    record.commands.push_back({database, in.take_arguments(in.take_number())});
   }
   if (in.failed()) return std::nullopt;
   return record;
@@ -235,9 +236,9 @@ class ArgumentReader {
 
 // Returns the keys in the WATCH command `args`, each with its WatchToken. The tokens come from
 // `reply`, an internal RESP array with four integers for each key. The keys are in `database`.
-[[nodiscard]] inline std::vector<WatchedKey> watched_keys(const std::vector<std::string>& args,
-                                                          std::string_view reply,
-                                                          std::uint32_t database = 0) {
+[[nodiscard]] inline std::vector<WatchedKey> parse_watch_reply(const std::vector<std::string>& args,
+                                                               std::string_view reply,
+                                                               std::uint32_t database = 0) {
   constexpr std::size_t kNumbersPerKey = 4;
   resp::ReplyParser parser(resp::Limits::none());
   const resp::Status status = parser.parse(reply);
@@ -281,7 +282,7 @@ class ArgumentReader {
 
 // Counts the RESP values in `replies`, including arrays and maps themselves. The input must come
 // from this node, because it is not validated.
-[[nodiscard]] inline std::uint64_t count_values(std::string_view replies) {
+[[nodiscard]] inline std::uint64_t count_resp_values(std::string_view replies) {
   std::uint64_t count = 0;
   for (std::size_t at = 0; at < replies.size(); ++count) {
     const std::size_t end = std::min(replies.find('\r', at), replies.size());

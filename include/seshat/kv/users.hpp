@@ -2,9 +2,9 @@
 // seshat/kv/users.hpp - the users of a cluster: the rules of ACL SETUSER, and how they are stored.
 //
 //   ACL SETUSER alice on >secret ~cache:* +@read (~log +xadd)
-//        ──> change_user(): the changed User, or what is wrong
+//        ──> apply_user_rules(): the changed User, or what is wrong
 //   User ──> rules_of():  rules that make the same user again; these are stored
-//        ──> describe():  "on #2bb8... ~cache:* resetchannels -@all +@read (...)", for ACL LIST
+//        ──> format_user_rules():  "on #2bb8... ~cache:* resetchannels -@all +@read (...)", for ACL LIST
 //
 // What a user may do is decided in kv/permissions.hpp. Rules and texts of errors are those of Redis
 // 7.0. Commands are kept as the rules that were given, without those that a later one has replaced,
@@ -15,13 +15,13 @@
 //   70 00        the names of all users, one in each line
 //   70 01 name   "1", then the rules of the user, one in each line
 //
-//   ACL SETUSER ──> log entry (kUsers) ──> apply_users() on every replica ──> UserChanges
-//   event loop  ──> UserChanges::take() ──> server/users.hpp: clients have the new permissions
+//   ACL SETUSER ──> log entry (kUsers) ──> apply_user_change() on every replica ──> UserChangeQueue
+//   event loop  ──> UserChangeQueue::take_changes() ──> server/users.hpp: clients have the new permissions
 //
 // So users are the same on every node, and survive elections and restarts. Only hashes of passwords
 // are stored. Backups contain the users, but RDB files do not.
 //
-// Threads: UserChanges::take(): the event loop. Everything else: where entries are applied, or any,
+// Threads: UserChangeQueue::take_changes(): the event loop. Everything else: where entries are applied, or any,
 //          because functions about a User use nothing but their arguments.
 #ifndef SESHAT_KV_USERS_HPP
 #define SESHAT_KV_USERS_HPP
@@ -54,38 +54,38 @@ inline constexpr std::string_view kDefaultUser = "default";
 
 struct KeyPattern {
   std::string pattern;
-  bool reads = false;   // the user may read matching keys
-  bool writes = false;  // the user may write matching keys
+  bool allows_read = false;   // the user may read matching keys
+  bool allows_write = false;  // the user may write matching keys
 };
 
 // An ACL selector: a set of permissions. A request is allowed only if a single selector allows its
 // command, keys and channels.
 struct Selector {
   bool has_all_keys = false;
-  std::vector<KeyPattern> keys;
+  std::vector<KeyPattern> key_patterns;
   bool has_all_channels = false;
-  std::vector<std::string> channels;
+  std::vector<std::string> channel_patterns;
   // Whether the command rules begin with +@all instead of -@all.
   bool allows_commands_by_default = false;
-  std::vector<std::string> commands;  // rules after +@all or -@all, in order, such as "+get"
+  std::vector<std::string> command_rules;  // rules after +@all or -@all, in order, such as "+get"
 };
 
 // An ACL user.
 struct User {
   enum class PayloadSanitization : std::uint8_t { kSkip, kCheck };
 
-  bool is_on = false;  // the user may log in
+  bool is_enabled = false;  // the user may log in
   bool has_no_password = false;
   // The sanitize-payload flag. It is only displayed: RESTORE checks every payload.
   PayloadSanitization payload_sanitization = PayloadSanitization::kCheck;
-  std::vector<std::string> passwords;           // SHA-256 hashes, 64 hexadecimal digits each
+  std::vector<std::string> password_hashes;     // SHA-256 hashes, 64 hexadecimal digits each
   std::vector<Selector> selectors{Selector{}};  // never empty; the first is the root selector
 
   // Returns whether the password is valid. The time taken does not reveal which hash matched.
-  [[nodiscard]] bool accepts(std::string_view password) const {
+  [[nodiscard]] bool accepts_password(std::string_view password) const {
     const std::string hash = sha256_hex(password);
     bool is_match = has_no_password;
-    for (const std::string& known : passwords)
+    for (const std::string& known : password_hashes)
       is_match = constant_time_equals(hash, known) || is_match;
     return is_match;
   }
@@ -100,7 +100,7 @@ using NameCheck = std::function<std::string_view(std::string_view name, bool all
 // An invalid ACL rule, and the reason why it is invalid.
 struct RuleError {
   std::string rule;
-  std::string_view why;
+  std::string_view reason;
 };
 
 // Returns the ACL SETUSER rules that recreate `selector`.
@@ -110,9 +110,9 @@ struct RuleError {
 
 // Returns whether `text` contains whitespace or a NUL byte. User names and patterns may contain
 // neither.
-[[nodiscard]] inline bool has_spaces(std::string_view text) {
-  constexpr std::string_view kSpaces(" \t\n\v\f\r\0", 7);
-  return text.find_first_of(kSpaces) != text.npos;
+[[nodiscard]] inline bool has_whitespace_or_nul(std::string_view text) {
+  constexpr std::string_view kWhitespaceAndNul(" \t\n\v\f\r\0", 7);
+  return text.find_first_of(kWhitespaceAndNul) != text.npos;
 }
 
 // Converts the arguments of ACL SETUSER to rules. A selector that spans several arguments, such as
@@ -153,7 +153,7 @@ inline constexpr std::string_view kSyntaxError = "Syntax error";
 // Adds the rule +name or -name to the selector; `name` must be in lower case. Removes earlier rules
 // that the new rule overrides, so that the list can't grow without limit.
 inline void add_command_rule(Selector& selector, char sign, const std::string& name) {
-  std::vector<std::string>& rules = selector.commands;
+  std::vector<std::string>& rules = selector.command_rules;
   if (name == "@all") {
     selector.allows_commands_by_default = sign == '+';
     return rules.clear();
@@ -174,10 +174,10 @@ inline void add_command_rule(Selector& selector, char sign, const std::string& n
 
 // Returns why `pattern` can't be added to a list of `count` patterns, or an empty string. The
 // limits exist because every request of the user is matched against the list.
-inline std::string_view pattern_error(std::string_view pattern, std::size_t count) {
+inline std::string_view pattern_limit_error(std::string_view pattern, std::size_t count) {
   constexpr std::size_t kMaxPatterns = 4096;
   if (count >= kMaxPatterns) return "A selector may have at most 4096 patterns of each kind";
-  return is_quick_pattern(pattern) ? "" : "A pattern may have at most 256 bytes after its first *";
+  return is_cheap_to_match(pattern) ? "" : "A pattern may have at most 256 bytes after its first *";
 }
 
 // Applies a rule ~pattern, %R~pattern, %W~pattern or %RW~pattern. Returns an error text, or "".
@@ -190,21 +190,22 @@ inline std::string_view add_key_pattern(Selector& selector, std::string_view rul
   const std::size_t tilde = rule.find('~');
   if (tilde == rule.npos) return kSyntaxError;
   for (const char c : rule.substr(1, tilde == 0 ? 0 : tilde - 1)) {
-    bool& access = to_lower(c) == 'r' ? added.reads : added.writes;
+    bool& access = to_lower(c) == 'r' ? added.allows_read : added.allows_write;
     if ((to_lower(c) != 'r' && to_lower(c) != 'w') || access) return kSyntaxError;
     access = true;
   }
-  if (tilde == 0) added.reads = added.writes = true;
+  if (tilde == 0) added.allows_read = added.allows_write = true;
   added.pattern = rule.substr(tilde + 1);
-  if (has_spaces(added.pattern) || (!added.reads && !added.writes)) return kSyntaxError;
-  const auto same = std::ranges::find(selector.keys, added.pattern, &KeyPattern::pattern);
-  if (same == selector.keys.end()) {
-    const std::string_view why = pattern_error(added.pattern, selector.keys.size());
+  if (has_whitespace_or_nul(added.pattern) || (!added.allows_read && !added.allows_write))
+    return kSyntaxError;
+  const auto same = std::ranges::find(selector.key_patterns, added.pattern, &KeyPattern::pattern);
+  if (same == selector.key_patterns.end()) {
+    const std::string_view why = pattern_limit_error(added.pattern, selector.key_patterns.size());
     if (!why.empty()) return why;
-    selector.keys.push_back(added);
+    selector.key_patterns.push_back(added);
   } else {
-    same->reads = same->reads || added.reads;
-    same->writes = same->writes || added.writes;
+    same->allows_read = same->allows_read || added.allows_read;
+    same->allows_write = same->allows_write || added.allows_write;
   }
   return {};
 }
@@ -214,11 +215,11 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
     return "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does "
            "not have any effect. Try 'resetchannels' to start with an empty list of channels";
   }
-  if (has_spaces(pattern)) return kSyntaxError;
-  if (std::ranges::find(selector.channels, pattern) == selector.channels.end()) {
-    const std::string_view why = pattern_error(pattern, selector.channels.size());
+  if (has_whitespace_or_nul(pattern)) return kSyntaxError;
+  if (std::ranges::find(selector.channel_patterns, pattern) == selector.channel_patterns.end()) {
+    const std::string_view why = pattern_limit_error(pattern, selector.channel_patterns.size());
     if (!why.empty()) return why;
-    selector.channels.emplace_back(pattern);
+    selector.channel_patterns.emplace_back(pattern);
   }
   return {};
 }
@@ -226,15 +227,15 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
 }  // namespace detail
 
 // Applies one rule to a selector. Returns why the rule is invalid, or an empty string.
-[[nodiscard]] inline std::string_view change_selector(Selector& selector, std::string_view rule,
-                                                      const NameCheck& check = {}) {
+[[nodiscard]] inline std::string_view apply_selector_rule(Selector& selector, std::string_view rule,
+                                                          const NameCheck& check = {}) {
   const auto is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
   if (is("allkeys") || is("~*") || is("resetkeys")) {
     selector.has_all_keys = !is("resetkeys");
-    selector.keys.clear();
+    selector.key_patterns.clear();
   } else if (is("allchannels") || is("&*") || is("resetchannels")) {
     selector.has_all_channels = !is("resetchannels");
-    selector.channels.clear();
+    selector.channel_patterns.clear();
   } else if (is("allcommands") || is("nocommands")) {
     detail::add_command_rule(selector, is("allcommands") ? '+' : '-', "@all");
   } else if (rule.starts_with('~') || rule.starts_with('%')) {
@@ -243,7 +244,7 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
     return detail::add_channel_pattern(selector, rule.substr(1));
   } else if (rule.starts_with('+') || rule.starts_with('-')) {
     const std::string name = to_lower(rule.substr(1));
-    if (name.empty() || has_spaces(name)) return kUnknownCommandError;
+    if (name.empty() || has_whitespace_or_nul(name)) return kUnknownCommandError;
     const std::string_view why = check ? check(name, rule[0] == '+') : std::string_view();
     if (!why.empty()) return why;
     detail::add_command_rule(selector, rule[0], name);
@@ -258,27 +259,27 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
 namespace detail {
 
 // Returns whether `text` is a SHA-256 password hash: 64 lowercase hex digits.
-inline bool is_hash(std::string_view text) {
-  constexpr std::size_t kDigits = 64;
-  return text.size() == kDigits && text.find_first_not_of("0123456789abcdef") == text.npos;
+inline bool is_password_hash(std::string_view text) {
+  constexpr std::size_t kSha256HexDigits = 64;
+  return text.size() == kSha256HexDigits && text.find_first_not_of("0123456789abcdef") == text.npos;
 }
 
 // Applies an ACL rule that adds or removes a password. Returns an error text, or an empty string.
-inline std::string_view change_passwords(User& user, std::string_view rule) {
+inline std::string_view apply_password_rule(User& user, std::string_view rule) {
   const std::string hashed = with_hashed_password(rule);
   const std::string hash = hashed.substr(1);
-  if (!is_hash(hash)) {
+  if (!is_password_hash(hash)) {
     return "The password hash must be exactly 64 characters and contain only lowercase hexadecimal "
            "characters";
   }
-  const auto known = std::ranges::find(user.passwords, hash);
-  const bool is_known = known != user.passwords.end();
+  const auto known = std::ranges::find(user.password_hashes, hash);
+  const bool is_known = known != user.password_hashes.end();
   if (hashed.starts_with('!')) {
     if (!is_known) return "The password you are trying to remove from the user does not exist";
-    user.passwords.erase(known);
+    user.password_hashes.erase(known);
     return {};
   }
-  if (!is_known) user.passwords.push_back(hash);
+  if (!is_known) user.password_hashes.push_back(hash);
   user.has_no_password = false;
   return {};
 }
@@ -287,7 +288,7 @@ inline std::string_view change_passwords(User& user, std::string_view rule) {
 inline std::string_view add_selector(User& user, std::string_view rule, const NameCheck& check) {
   Selector selector;
   for (const std::string_view inner : split(rule.substr(1, rule.size() - 2), " ")) {
-    const std::string_view why = change_selector(selector, inner, check);
+    const std::string_view why = apply_selector_rule(selector, inner, check);
     if (!why.empty()) return why;
   }
   user.selectors.push_back(std::move(selector));
@@ -295,14 +296,14 @@ inline std::string_view add_selector(User& user, std::string_view rule, const Na
 }
 
 // Applies one rule of ACL SETUSER to `user`. Returns an error text, or "" on success.
-inline std::string_view apply_rule(User& user, std::string_view rule, const NameCheck& check) {
+inline std::string_view apply_user_rule(User& user, std::string_view rule, const NameCheck& check) {
   const auto is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
   if (rule.empty()) return {};
   if (is("on") || is("off")) {
-    user.is_on = is("on");
+    user.is_enabled = is("on");
   } else if (is("nopass") || is("resetpass")) {
     user.has_no_password = is("nopass");
-    user.passwords.clear();
+    user.password_hashes.clear();
   } else if (is("sanitize-payload")) {
     user.payload_sanitization = User::PayloadSanitization::kCheck;
   } else if (is("skip-sanitize-payload")) {
@@ -312,11 +313,11 @@ inline std::string_view apply_rule(User& user, std::string_view rule, const Name
   } else if (is("reset")) {
     user = User();
   } else if (std::string_view("><#!").find(rule[0]) != std::string_view::npos) {
-    return change_passwords(user, rule);
+    return apply_password_rule(user, rule);
   } else if (rule.size() > 1 && rule.starts_with('(') && rule.ends_with(')')) {
     return add_selector(user, rule, check);
   } else {
-    return change_selector(user.selectors[0], rule, check);
+    return apply_selector_rule(user.selectors[0], rule, check);
   }
   return {};
 }
@@ -324,12 +325,11 @@ inline std::string_view apply_rule(User& user, std::string_view rule, const Name
 }  // namespace detail
 
 // Applies ACL rules to `user`. If a rule is invalid, returns its error and leaves `user` unchanged.
-[[nodiscard]] inline std::optional<RuleError> change_user(User& user,
-                                                          std::span<const std::string_view> rules,
-                                                          const NameCheck& check = {}) {
+[[nodiscard]] inline std::optional<RuleError> apply_user_rules(
+    User& user, std::span<const std::string_view> rules, const NameCheck& check = {}) {
   User changed = user;
   for (const std::string_view rule : rules) {
-    const std::string_view why = detail::apply_rule(changed, rule, check);
+    const std::string_view why = detail::apply_user_rule(changed, rule, check);
     if (!why.empty()) return RuleError{std::string(rule), why};
   }
   user = std::move(changed);
@@ -339,7 +339,7 @@ inline std::string_view apply_rule(User& user, std::string_view rule, const Name
 // Returns the user "default" before any ACL SETUSER: it needs no password and may do everything.
 [[nodiscard]] inline User default_user() {
   User user;
-  user.is_on = user.has_no_password = true;
+  user.is_enabled = user.has_no_password = true;
   user.selectors[0].has_all_keys = user.selectors[0].has_all_channels = true;
   user.selectors[0].allows_commands_by_default = true;
   return user;
@@ -350,22 +350,24 @@ inline std::string_view apply_rule(User& user, std::string_view rule, const Name
 inline std::vector<std::string> rules_of(const Selector& selector) {
   std::vector<std::string> rules;
   if (selector.has_all_keys) rules.emplace_back("~*");
-  for (const KeyPattern& key : selector.keys) {
-    std::string access = key.reads && key.writes ? "~" : key.reads ? "%R~" : "%W~";
+  for (const KeyPattern& key : selector.key_patterns) {
+    std::string access = key.allows_read && key.allows_write ? "~"
+                         : key.allows_read                   ? "%R~"
+                                                             : "%W~";
     // Avoid writing "~*": it is parsed as `allkeys`, after which further patterns are an error.
     if (key.pattern == "*" && access == "~") access = "%RW~";
     rules.push_back(access + key.pattern);
   }
   rules.emplace_back(selector.has_all_channels ? "&*" : "resetchannels");
-  for (const std::string& channel : selector.channels) rules.push_back("&" + channel);
+  for (const std::string& channel : selector.channel_patterns) rules.push_back("&" + channel);
   rules.emplace_back(selector.allows_commands_by_default ? "+@all" : "-@all");
-  rules.insert(rules.end(), selector.commands.begin(), selector.commands.end());
+  rules.insert(rules.end(), selector.command_rules.begin(), selector.command_rules.end());
   return rules;
 }
 
 // Returns the user's flags, such as "on" and "nopass".
 [[nodiscard]] inline std::vector<std::string> flags_of(const User& user) {
-  std::vector<std::string> flags = {user.is_on ? "on" : "off"};
+  std::vector<std::string> flags = {user.is_enabled ? "on" : "off"};
   if (user.has_no_password) flags.emplace_back("nopass");
   if (user.payload_sanitization == User::PayloadSanitization::kSkip)
     flags.emplace_back("skip-sanitize-payload");
@@ -376,20 +378,22 @@ inline std::vector<std::string> rules_of(const Selector& selector) {
 
 [[nodiscard]] inline std::vector<std::string> rules_of(const User& user) {
   std::vector<std::string> rules = flags_of(user);
-  for (const std::string& hash : user.passwords) rules.push_back("#" + hash);
+  for (const std::string& hash : user.password_hashes) rules.push_back("#" + hash);
   for (std::size_t i = 0; i < user.selectors.size(); ++i) {
     const std::vector<std::string> own = rules_of(user.selectors[i]);
     if (i == 0) {
       rules.insert(rules.end(), own.begin(), own.end());
     } else {
-      rules.push_back("(" + joined(own, " ") + ")");
+      rules.push_back("(" + join_strings(own, " ") + ")");
     }
   }
   return rules;
 }
 
 // Returns the user's ACL rules as one line, for ACL LIST.
-[[nodiscard]] inline std::string describe(const User& user) { return joined(rules_of(user), " "); }
+[[nodiscard]] inline std::string format_user_rules(const User& user) {
+  return join_strings(rules_of(user), " ");
+}
 
 }  // namespace seshat::acl
 
@@ -405,11 +409,11 @@ struct ChangedUsers {
 };
 
 // Passes changes of ACL users from the thread that applies log entries to the event loop.
-class UserChanges {
+class UserChangeQueue {
  public:
   // ---- The event loop
   // Returns and clears the user changes that publish() has made available.
-  [[nodiscard]] ChangedUsers take() {
+  [[nodiscard]] ChangedUsers take_changes() {
     if (!has_published_changes_) return {};
     const std::lock_guard lock(mutex_);
     has_published_changes_ = false;
@@ -419,34 +423,35 @@ class UserChanges {
   // ---- Applying
   // Starts a new batch of user changes. Discards any changes that were not published.
   void begin_batch() {
-    if (!batch_.empty()) batch_ = {};
+    if (!unpublished_changes_.empty()) unpublished_changes_ = {};
   }
   // Records the new state of a user in the current batch. nullopt means that the user was deleted.
-  void changed(std::string_view name, std::optional<acl::User> user) {
-    if (!user) batch_.deleted.emplace(name);
-    batch_.users.insert_or_assign(std::string(name), std::move(user));
+  void record_change(std::string_view name, std::optional<acl::User> user) {
+    if (!user) unpublished_changes_.deleted.emplace(name);
+    unpublished_changes_.users.insert_or_assign(std::string(name), std::move(user));
   }
   // Starts a batch that will list all users, and so replaces all users known so far.
   void begin_full_list() {
-    batch_ = {};
-    batch_.is_full_list = true;
+    unpublished_changes_ = {};
+    unpublished_changes_.is_full_list = true;
   }
-  // Makes the current batch of user changes available to take(). Call it once the changes are
+  // Makes the current batch of user changes available to take_changes(). Call it once the changes are
   // visible to readers of the store.
   void publish() {
-    if (batch_.empty()) return;
+    if (unpublished_changes_.empty()) return;
     const std::lock_guard lock(mutex_);
-    if (batch_.is_full_list) published_changes_ = {};
-    published_changes_.is_full_list = published_changes_.is_full_list || batch_.is_full_list;
-    for (auto& [name, user] : batch_.users)
+    if (unpublished_changes_.is_full_list) published_changes_ = {};
+    published_changes_.is_full_list =
+        published_changes_.is_full_list || unpublished_changes_.is_full_list;
+    for (auto& [name, user] : unpublished_changes_.users)
       published_changes_.users.insert_or_assign(name, std::move(user));
-    published_changes_.deleted.merge(batch_.deleted);
-    batch_ = {};
+    published_changes_.deleted.merge(unpublished_changes_.deleted);
+    unpublished_changes_ = {};
     has_published_changes_ = true;
   }
 
  private:
-  ChangedUsers batch_;
+  ChangedUsers unpublished_changes_;
   std::atomic<bool> has_published_changes_{false};
   std::mutex mutex_;  // guards `published_changes_`
   ChangedUsers published_changes_;
@@ -454,7 +459,7 @@ class UserChanges {
 
 inline constexpr std::size_t kMaxUsers = 10'000;
 // Limit on the total size of one user's rules.
-inline constexpr std::size_t kMaxRulesBytes = 65'536;
+inline constexpr std::size_t kMaxUserRulesBytes = 65'536;
 inline constexpr std::size_t kMaxUserNameBytes = 1024;
 
 namespace user_store_detail {
@@ -464,12 +469,12 @@ inline constexpr std::string_view kFormatVersionLine = "1\n";
 
 inline std::string user_list_key() { return {kUserRowPrefix, '\0'}; }
 // Returns the key of the row that stores the ACL user `name`.
-inline std::string user_key(std::string_view name) {
+inline std::string user_row_key(std::string_view name) {
   return std::string{kUserRowPrefix, '\1'} + std::string(name);
 }
 
 // Splits the stored list of user names. A newline follows each name, because a name may be empty.
-inline std::vector<std::string> split_names(std::string_view text) {
+inline std::vector<std::string> split_user_names(std::string_view text) {
   std::vector<std::string> names;
   while (!text.empty()) {
     const std::string_view name = text.substr(0, text.find('\n'));
@@ -493,10 +498,10 @@ class UserRows {
     if (lookup != Lookup::kFound) return std::nullopt;
     return value;
   }
-  [[nodiscard]] std::vector<std::string> names() {
-    return split_names(get(user_list_key()).value_or(""));
+  [[nodiscard]] std::vector<std::string> read_user_names() {
+    return split_user_names(get(user_list_key()).value_or(""));
   }
-  void put_names(const std::vector<std::string>& names) {
+  void write_user_names(const std::vector<std::string>& names) {
     std::string text;
     for (const std::string& name : names) text += name + "\n";
     batch_.put(user_list_key(), text);
@@ -512,7 +517,7 @@ inline std::optional<acl::User> parse_user(std::string_view row) {
   if (!row.starts_with(kFormatVersionLine)) return std::nullopt;
   acl::User user;
   const std::vector<std::string_view> rules = split(row.substr(kFormatVersionLine.size()), "\n");
-  if (acl::change_user(user, rules)) return std::nullopt;
+  if (acl::apply_user_rules(user, rules)) return std::nullopt;
   return user;
 }
 
@@ -530,18 +535,18 @@ inline void drop_repeated_selectors(acl::User& user) {
 
 // Applies ACL SETUSER and writes its reply. Returns false if the stored users can't be read.
 inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
-                     UserChanges& changes, resp::Writer& reply, ClusterVersion version) {
+                     UserChangeQueue& changes, resp::Writer& reply, ClusterVersion version) {
   const std::string_view name = arguments[1];
   UserRows rows(batch);
-  const std::optional<std::string> row = rows.get(user_key(name));
-  std::vector<std::string> names = row ? std::vector<std::string>() : rows.names();
+  const std::optional<std::string> row = rows.get(user_row_key(name));
+  std::vector<std::string> names = row ? std::vector<std::string>() : rows.read_user_names();
   std::optional<acl::User> user = acl::User();
   if (name == acl::kDefaultUser) user = acl::default_user();
   if (row) user = parse_user(*row);
   if (rows.failed() || !user) return false;
-  if (const auto error = acl::change_user(*user, arguments.subspan(2))) {
+  if (const auto error = acl::apply_user_rules(*user, arguments.subspan(2))) {
     reply.error("ERR Error in ACL SETUSER modifier '" + error->rule +
-                "': " + std::string(error->why));
+                "': " + std::string(error->reason));
     return true;
   }
   if (name.size() > kMaxUserNameBytes) {
@@ -549,9 +554,9 @@ inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
     return true;
   }
   if (version >= ClusterVersion::k1_1) drop_repeated_selectors(*user);
-  const std::string rules = joined(acl::rules_of(*user), "\n");
-  if (rules.size() > kMaxRulesBytes) {
-    reply.error("ERR the rules of a user may have " + std::to_string(kMaxRulesBytes) +
+  const std::string rules = join_strings(acl::rules_of(*user), "\n");
+  if (rules.size() > kMaxUserRulesBytes) {
+    reply.error("ERR the rules of a user may have " + std::to_string(kMaxUserRulesBytes) +
                 " bytes in all");
     return true;
   }
@@ -559,40 +564,40 @@ inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
     reply.error("ERR there can be " + std::to_string(kMaxUsers) + " users");
     return true;
   }
-  batch.put(user_key(name), std::string(kFormatVersionLine) + rules);
+  batch.put(user_row_key(name), std::string(kFormatVersionLine) + rules);
   if (!row) {
     names.emplace_back(name);
-    rows.put_names(names);
+    rows.write_user_names(names);
   }
-  changes.changed(name, std::move(user));
+  changes.record_change(name, std::move(user));
   reply.simple_string("OK");
   return true;
 }
 
 inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
-                         UserChanges& changes, resp::Writer& reply) {
+                         UserChangeQueue& changes, resp::Writer& reply) {
   UserRows rows(batch);
-  std::vector<std::string> remaining_names = rows.names();
+  std::vector<std::string> remaining_names = rows.read_user_names();
   if (rows.failed()) return false;
   const std::size_t before = remaining_names.size();
   for (const std::string_view name : names) {
     const auto found = std::ranges::find(remaining_names, name);
     if (found == remaining_names.end()) continue;
     remaining_names.erase(found);
-    batch.erase(user_key(name));
-    changes.changed(name, std::nullopt);
+    batch.erase(user_row_key(name));
+    changes.record_change(name, std::nullopt);
   }
-  if (remaining_names.size() != before) rows.put_names(remaining_names);
+  if (remaining_names.size() != before) rows.write_user_names(remaining_names);
   reply.integer(static_cast<std::int64_t>(before - remaining_names.size()));
   return true;
 }
 
 }  // namespace user_store_detail
 
-// Returns whether `arguments` is valid for a log entry that changes ACL users; see apply_users().
-[[nodiscard]] inline bool are_valid_user_arguments(std::span<const std::string_view> arguments) {
+// Returns whether `arguments` is valid for a log entry that changes ACL users; see apply_user_change().
+[[nodiscard]] inline bool is_valid_user_change(std::span<const std::string_view> arguments) {
   if (arguments.size() < 2) return false;
-  if (arguments[0] == "set") return !acl::has_spaces(arguments[1]);
+  if (arguments[0] == "set") return !acl::has_whitespace_or_nul(arguments[1]);
   return arguments[0] == "delete" &&
          std::ranges::find(arguments, acl::kDefaultUser) == arguments.end();
 }
@@ -600,16 +605,17 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
 // Applies the log entry of ACL SETUSER or ACL DELUSER, and appends the reply. `arguments` is either
 // "set", a user name and rules, or "delete" and user names. Returns false if a row could not be
 // read; the caller must then discard `batch`.
-[[nodiscard]] inline bool apply_users(Batch& batch, std::span<const std::string_view> arguments,
-                                      UserChanges& changes, resp::Writer& reply,
-                                      ClusterVersion version) {
+[[nodiscard]] inline bool apply_user_change(Batch& batch,
+                                            std::span<const std::string_view> arguments,
+                                            UserChangeQueue& changes, resp::Writer& reply,
+                                            ClusterVersion version) {
   namespace detail = user_store_detail;
   return arguments[0] == "set" ? detail::set_user(batch, arguments, changes, reply, version)
                                : detail::delete_users(batch, arguments.subspan(1), changes, reply);
 }
 
 // Reads all users from `map` into `changes`.
-[[nodiscard]] inline Result<void> restore_users(const OrderedMap& map, UserChanges& changes) {
+[[nodiscard]] inline Result<void> restore_users(const OrderedMap& map, UserChangeQueue& changes) {
   namespace detail = user_store_detail;
   changes.begin_full_list();
   std::string names;
@@ -617,8 +623,8 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
   if (lookup == Lookup::kAbsent) return {};
   if (lookup != Lookup::kFound) return Error{"the users can't be read: the disk failed"};
   std::string row;
-  for (const std::string& name : detail::split_names(names)) {
-    if (map.get(detail::user_key(name), row) != Lookup::kFound) {
+  for (const std::string& name : detail::split_user_names(names)) {
+    if (map.get(detail::user_row_key(name), row) != Lookup::kFound) {
       return Error{"the user '" + name + "' can't be read: the disk failed"};
     }
     std::optional<acl::User> user = detail::parse_user(row);
@@ -626,7 +632,7 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
       return Error{"the user '" + name +
                    "' can't be read: a newer version of seshat has written it, or it is damaged"};
     }
-    changes.changed(name, std::move(user));
+    changes.record_change(name, std::move(user));
   }
   return {};
 }

@@ -18,32 +18,34 @@
 
 namespace seshat {
 
-// The two times by which a read decides whether a key has expired. `state_ms` is the state
+// The two times by which a read decides whether a key has expired. `applied_time_ms` is the state
 // machine's clock, which all replicas share; a key that has expired by this clock is absent.
-// `now_ms` is the leader's clock. If a key has expired only by `now_ms`, the read must wait for a
-// log entry that advances `state_ms` (docs/consistency.md).
+// `leader_time_ms` is the leader's clock. If a key has expired only by `leader_time_ms`, the read must wait for a
+// log entry that advances `applied_time_ms` (docs/consistency.md).
 struct ReadTimes {
-  std::uint64_t state_ms = 0;
-  std::uint64_t now_ms = 0;
-  // Whether a log entry has advanced state_ms since the request arrived. If so, the expiry of hash
-  // fields is checked only against state_ms, not now_ms. Without this rule, a read of a large hash
+  std::uint64_t applied_time_ms = 0;
+  std::uint64_t leader_time_ms = 0;
+  // Whether a log entry has advanced applied_time_ms since the request arrived. If so, the expiry of hash
+  // fields is checked only against applied_time_ms, not leader_time_ms. Without this rule, a read of a large hash
   // could wait forever while one field after another expires.
-  bool is_fresh = false;
-  // Returns the later of state_ms and now_ms, from which the remaining time to live is computed.
-  [[nodiscard]] std::uint64_t latest_ms() const { return now_ms > state_ms ? now_ms : state_ms; }
+  bool is_applied_time_fresh = false;
+  // Returns the later of applied_time_ms and leader_time_ms, from which the remaining time to live is computed.
+  [[nodiscard]] std::uint64_t latest_ms() const {
+    return leader_time_ms > applied_time_ms ? leader_time_ms : applied_time_ms;
+  }
 };
 
 // Buffers for reads. Reusing them avoids an allocation for each read.
 struct ReadScratch {
   // The encoded row key that is looked up.
-  std::string map_key;
+  std::string row_key;
   // The buffer for the encoded row that was read last.
-  std::string record;
+  std::string encoded_row;
   // Counts of the keys that were found and not found.
   std::uint64_t hits = 0;
   std::uint64_t misses = 0;
-  std::uint64_t read_bytes = 0;  // size of the values that were read
-  bool is_exceeded = false;      // the command exceeded its Budget, so its reply is invalid
+  std::uint64_t read_bytes = 0;     // size of the values that were read
+  bool is_budget_exceeded = false;  // the command exceeded its Budget, so its reply is invalid
 };
 
 // Reads the value of a key, even if it has expired. `number` identifies the database in row keys.
@@ -57,38 +59,38 @@ struct ReadScratch {
 // kFailed if the row is damaged.
 [[nodiscard]] Lookup decode_value_row(std::string_view record, StoredValue& value);
 // Returns whether the value is a hash that stores expiry times for its fields.
-[[nodiscard]] inline bool has_field_times(const StoredValue& value) {
-  return value.type == ValueType::kHash && value.data.starts_with(collections::kHeadForm);
+[[nodiscard]] inline bool has_field_expiry_times(const StoredValue& value) {
+  return value.type == ValueType::kHash && value.data.starts_with(collections::kMetadataTag);
 }
 // Returns the expiry times of a hash's fields. The result is empty if `value` has none.
-[[nodiscard]] inline collections::FieldExpiryTimes field_times(const StoredValue& value) {
-  return has_field_times(value) ? collections::FieldExpiryTimes::of(value.data)
-                                      .value_or(collections::FieldExpiryTimes{})
-                                : collections::FieldExpiryTimes{};
+[[nodiscard]] inline collections::FieldExpiryTimes field_expiry_times(const StoredValue& value) {
+  return has_field_expiry_times(value) ? collections::FieldExpiryTimes::from_stored_hash(value.data)
+                                             .value_or(collections::FieldExpiryTimes{})
+                                       : collections::FieldExpiryTimes{};
 }
-[[nodiscard]] inline bool may_expire(const StoredValue& value) {
-  return value.expires_at_ms || has_field_times(value);
+[[nodiscard]] inline bool has_expiry(const StoredValue& value) {
+  return value.expires_at_ms || has_field_expiry_times(value);
 }
 
 // Returns whether the key, or every field of a hash, has expired by `time_ms`.
 [[nodiscard]] inline bool has_expired(const StoredValue& value, std::uint64_t time_ms) {
   if (value.expires_at_ms && *value.expires_at_ms <= time_ms) return true;
-  if (!has_field_times(value)) return false;
-  const std::uint64_t last_expiry_ms = field_times(value).last_expiry_ms;
+  if (!has_field_expiry_times(value)) return false;
+  const std::uint64_t last_expiry_ms = field_expiry_times(value).last_expiry_ms;
   return last_expiry_ms != 0 && last_expiry_ms <= time_ms;
 }
 
 // The maximum age of a time that is added to the expiry index. If a value is written with an older
-// expiry time, due_ms() raises that time to this limit.
+// expiry time, expiry_index_time_ms() raises that time to this limit.
 inline constexpr std::uint64_t kMaxOverdueMs = 5000;
 
 // Returns a value's time in the expiry index: when the key or its first field expires. Returns 0 if
 // the value never expires.
-[[nodiscard]] inline std::uint64_t due_ms(const StoredValue& value) {
-  if (!may_expire(value)) return 0;
+[[nodiscard]] inline std::uint64_t expiry_index_time_ms(const StoredValue& value) {
+  if (!has_expiry(value)) return 0;
   std::uint64_t first_expiry_ms = value.expires_at_ms.value_or(~std::uint64_t{0});
-  if (has_field_times(value))
-    first_expiry_ms = std::min(first_expiry_ms, field_times(value).first_expiry_ms);
+  if (has_field_expiry_times(value))
+    first_expiry_ms = std::min(first_expiry_ms, field_expiry_times(value).first_expiry_ms);
   return std::max(first_expiry_ms,
                   value.created_at_ms - std::min(value.created_at_ms, kMaxOverdueMs));
 }
@@ -121,19 +123,19 @@ inline Lookup read_and_decode_row(const OrderedMap& map, std::string_view map_ke
 inline Lookup read_value(const OrderedMap& map, std::string_view key, std::string& storage,
                          StoredValue& value, std::uint32_t number) {
   std::string map_key;
-  value_key(number, slot_of(key), key, map_key);
+  build_value_row_key(number, slot_of(key), key, map_key);
   return keyspace_detail::read_and_decode_row(map, map_key, storage, value);
 }
 
 inline Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
                          std::string_view key, ReadScratch& scratch, StoredValue& value) {
-  value_key(number, slot, key, scratch.map_key);
-  return keyspace_detail::read_and_decode_row(map, scratch.map_key, scratch.record, value);
+  build_value_row_key(number, slot, key, scratch.row_key);
+  return keyspace_detail::read_and_decode_row(map, scratch.row_key, scratch.encoded_row, value);
 }
 
 inline Lookup check_expiry(const StoredValue& value, const ReadTimes& times) {
-  if (has_expired(value, times.state_ms)) return Lookup::kAbsent;
-  return has_expired(value, times.now_ms) ? Lookup::kExpiryPending : Lookup::kFound;
+  if (has_expired(value, times.applied_time_ms)) return Lookup::kAbsent;
+  return has_expired(value, times.leader_time_ms) ? Lookup::kExpiryPending : Lookup::kFound;
 }
 
 }  // namespace seshat

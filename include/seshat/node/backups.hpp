@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/backups.hpp - the backups that clients are reading from this node, and BGSAVE.
 //
-//   begin()   this node has applied all acknowledged writes ──> Storage::freeze() ──> Info
+//   begin()   this node has applied all acknowledged writes ──> Storage::snapshot_group() ──> Info
 //   read()    the next rows ──> records (backup/record.hpp), about 256 kB at a time
 //             Users and libraries of functions come first.
 //   end()     releases the frozen data
@@ -14,7 +14,7 @@
 // The client asks for each piece, so a slow client or disk needs no memory here. A thread of low
 // priority reads the rows, so that requests of other clients do not wait for it.
 //
-// Bounds:  kMaxBackups at a time; a backup ends when its client asks for nothing for kMaxIdleMs.
+// Bounds:  kMaxConcurrentBackups at a time; a backup ends when its client asks for nothing for kMaxIdleMs.
 //          Until a backup ends, RocksDB keeps what was overwritten since it began.
 // Threads: the loop.
 // Needs:   backup/record.hpp, kv/keyspace.hpp, store/storage.hpp, base/work_pool.hpp.
@@ -69,74 +69,77 @@ namespace seshat {
 class BackupRecordReader {
  public:
   explicit BackupRecordReader(std::shared_ptr<const OrderedMap> map, bool with_functions = true)
-      : map_(std::move(map)), includes_functions_(with_functions) {}
+      : snapshot_(std::move(map)), includes_functions_(with_functions) {}
 
   // Reads the snapshot's index, term, key count and time of the last write (0 if there was none).
-  [[nodiscard]] Result<backup::Info> read_info() {
-    const Result<MachineState> state = detail::read_state(*map_, kDataStateKey);
+  [[nodiscard]] Result<backup::BackupInfo> read_info() {
+    const Result<MachineState> state = detail::read_machine_state(*snapshot_, kMachineStateRowKey);
     if (!state) return Error{"ERR storage failure: " + state.error().text};
     if (state->is_dropped) return Error{"ERR a replica was just moved away; try again"};
     last_write_time_ms_ = state->time_ms;
     databases_ = state->databases;
-    if (!read_ownership(*map_, ownership_)) return Error{"ERR storage failure"};
-    backup::Info info;
+    if (!read_ownership(*snapshot_, ownership_)) return Error{"ERR storage failure"};
+    backup::BackupInfo info;
     info.index = state->applied_index.value;
     info.term = state->applied_term.value;
     info.taken_at_ms = state->time_ms;
     info.key_count = state->key_count;
     databases_.for_each([&](std::uint32_t database, const DatabaseState& counts) {
-      if (database >= kDatabases && counts.key_count != 0) info.has_databases_above_15 = true;
+      if (database >= kStandardDatabaseCount && counts.key_count != 0)
+        info.has_databases_above_15 = true;
     });
     return info;
   }
   // Returns whether the snapshot is consistent for a backup. If a transaction id `hold` is given,
   // that transaction must have been blocking writes when the snapshot was taken. Otherwise, the
   // group must own all keys. Call read_info() first.
-  [[nodiscard]] bool is_consistent_with(TransactionId hold) const {
+  [[nodiscard]] bool is_snapshot_consistent(TransactionId hold) const {
     std::string row;
     if (hold == TransactionId{}) return ownership_.absent.empty() && !ownership_.is_closed;
-    return map_->get(transaction_key(hold), row) == Lookup::kFound;
+    return snapshot_->get(transaction_row_key(hold), row) == Lookup::kFound;
   }
   // Makes read() also return the ACL users.
   void include_users() { must_load_users_ = true; }
 
   // Returns about `size_bytes` of encoded backup records, and at least one record if any are left.
   // Skips keys that had expired by the time of the snapshot's last write.
-  [[nodiscard]] Result<std::string> read(std::size_t size_bytes) {
+  [[nodiscard]] Result<std::string> read_next_chunk(std::size_t size_bytes) {
     std::string records;
-    bool is_damaged = !read_users(size_bytes, records) ||
-                      (includes_functions_ && !read_functions(size_bytes, records));
+    bool is_damaged = !append_user_records(size_bytes, records) ||
+                      (includes_functions_ && !append_library_records(size_bytes, records));
     bool has_more = false;
     std::string_view unsupported_type;
-    const std::string end(1, kNumberedValuePrefix + 1);
+    const std::string end(1, kValueWithDatabasePrefix + 1);
     const Lookup lookup =
-        map_->scan(next_row_, end, [&](std::string_view row, std::string_view data) {
+        snapshot_->scan(next_row_key_, end, [&](std::string_view row, std::string_view data) {
           const auto stop_here = [&] {
-            next_row_ = row;
+            next_row_key_ = row;
             has_more = true;
             return false;
           };
           if (records.size() >= size_bytes) return stop_here();
           const Result<StoredValue> value = codec::decode_stored_value(data);
-          const std::optional<ValueKeyParts> key_parts = parse_value_key(row);
+          const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row);
           is_damaged = is_damaged || !value || !key_parts;
           if (is_damaged) return false;
           if (has_expired(*value, last_write_time_ms_)) return true;
-          const std::optional<std::uint32_t> database = databases_.database_of(key_parts->number);
+          const std::optional<std::uint32_t> database =
+              databases_.find_by_storage_number(key_parts->database_number);
           if (!database) return true;  // the row's database was flushed
-          if (ownership_.absent.has(unit_of(*database, slot_of(key_parts->key)))) return true;
-          const auto type =
-              has_field_times(*value) ? backup::Type::kExpiringHash : backup_type_of(value->type);
-          if (!type) unsupported_type = name_of(value->type);
+          if (ownership_.absent.contains(key_unit_of(*database, slot_of(key_parts->key))))
+            return true;
+          const auto type = has_field_expiry_times(*value) ? backup::RecordType::kExpiringHash
+                                                           : backup_type_of(value->type);
+          if (!type) unsupported_type = value_type_name(value->type);
           if (!type) return false;
           const backup::Record record{*database, *type, key_parts->key, value->data,
                                       value->expires_at_ms};
           if (!backup::is_collection(*type)) {
-            is_damaged = !read_string(record, value->type, records);
+            is_damaged = !append_string_record(record, value->type, records);
             return !is_damaged;
           }
           while (records.size() < size_bytes) {
-            const Result<bool> more = read_elements(record, value->type, records);
+            const Result<bool> more = append_collection_record(record, value->type, records);
             is_damaged = !more;
             if (is_damaged) return false;
             if (!*more) return true;
@@ -152,54 +155,54 @@ class BackupRecordReader {
                    std::string(unsupported_type) +
                    ": delete them, or copy the data directory of a stopped node"};
     }
-    if (!has_more) next_row_ = end;
+    if (!has_more) next_row_key_ = end;
     return records;
   }
 
  private:
   // Appends a record per remaining ACL user, up to `size_bytes`. Returns false on a read error.
-  [[nodiscard]] bool read_users(std::size_t size_bytes, std::string& records) {
+  [[nodiscard]] bool append_user_records(std::size_t size_bytes, std::string& records) {
     if (std::exchange(must_load_users_, false)) {
-      UserChanges all;
-      if (!restore_users(*map_, all)) return false;
+      UserChangeQueue all;
+      if (!restore_users(*snapshot_, all)) return false;
       all.publish();
-      users_ = all.take();
+      remaining_users_ = all.take_changes();
     }
-    while (!users_.users.empty() && records.size() < size_bytes) {
-      const auto user = users_.users.extract(users_.users.begin());
-      backup::append_record(
-          {0, backup::Type::kUser, user.key(), joined(acl::rules_of(*user.mapped()), "\n")},
-          records);
+    while (!remaining_users_.users.empty() && records.size() < size_bytes) {
+      const auto user = remaining_users_.users.extract(remaining_users_.users.begin());
+      backup::append_record({0, backup::RecordType::kUser, user.key(),
+                             join_strings(acl::rules_of(*user.mapped()), "\n")},
+                            records);
     }
     return true;
   }
 
   // Appends the remaining function libraries, up to `size_bytes`. Returns false on a read error.
-  [[nodiscard]] bool read_functions(std::size_t size_bytes, std::string& records) {
+  [[nodiscard]] bool append_library_records(std::size_t size_bytes, std::string& records) {
     std::vector<FunctionLibrary> libraries;
-    const Lookup lookup = read_libraries(*map_, libraries);
+    const Lookup lookup = read_libraries(*snapshot_, libraries);
     if (lookup == Lookup::kAbsent) return true;
     for (; next_library_ < libraries.size() && records.size() < size_bytes; ++next_library_) {
       std::string code;
       const std::string& sha1 = libraries[next_library_].sha1;
-      if (read_library_code(*map_, sha1, code) != Lookup::kFound) return false;
-      backup::append_record({0, backup::Type::kLibrary, {}, code}, records);
+      if (read_library_code(*snapshot_, sha1, code) != Lookup::kFound) return false;
+      backup::append_record({0, backup::RecordType::kLibrary, {}, code}, records);
     }
     return lookup == Lookup::kFound;
   }
   // Appends the backup record of a string key to `records`. `record.value` must be the string in
   // its storage format. Returns false on a read error.
-  [[nodiscard]] bool read_string(backup::Record record, ValueType type,
-                                 std::string& records) const {
-    collections::String text(*map_, record.value, type == ValueType::kPagedString);
+  [[nodiscard]] bool append_string_record(backup::Record record, ValueType type,
+                                          std::string& records) const {
+    collections::String text(*snapshot_, record.value, type == ValueType::kPagedString);
     record.value = text.read(0, text.size());
     backup::append_record(record, records);
-    return text.problem() == Lookup::kFound;
+    return text.read_status() == Lookup::kFound;
   }
   // Appends one backup record with a stream's contents from position `next_element_` on. Returns
   // whether the stream needs more records.
-  [[nodiscard]] Result<bool> read_stream_parts(backup::Record record, std::string& records) {
-    collections::Stream stream(*map_, record.value);
+  [[nodiscard]] Result<bool> append_stream_record(backup::Record record, std::string& records) {
+    collections::Stream stream(*snapshot_, record.value);
     std::string value;
     backup::append_elements_header(next_element_, stream.length(), value);
     next_element_ = stream_parts::visit_parts(stream, next_element_, [&](std::string_view part) {
@@ -213,21 +216,22 @@ class BackupRecordReader {
   }
   // Appends one backup record with the next elements of a collection. `record.value` must be the
   // collection in its storage format. Returns whether more elements remain.
-  [[nodiscard]] Result<bool> read_elements(backup::Record record, ValueType type,
-                                           std::string& records) {
-    if (type == ValueType::kStream) return read_stream_parts(record, records);
-    collections::Collection collection(*map_, record.value, collections::order_of(type));
+  [[nodiscard]] Result<bool> append_collection_record(backup::Record record, ValueType type,
+                                                      std::string& records) {
+    if (type == ValueType::kStream) return append_stream_record(record, records);
+    collections::Collection collection(*snapshot_, record.value,
+                                       collections::element_order_of(type));
     std::optional<Hash> hash;  // the backup includes expired fields and their expiry times
-    if (record.type == backup::Type::kExpiringHash) hash.emplace(*map_, record.value, 0);
+    if (record.type == backup::RecordType::kExpiringHash) hash.emplace(*snapshot_, record.value, 0);
     const std::uint64_t size = collection.size();
     std::string value;
     backup::append_elements_header(next_element_, size, value);
     collection.visit(next_element_, size - next_element_, collections::Direction::kForward,
                      [&](const collections::Element& element) {
-                       backup::append_element(
-                           record.type,
-                           hash ? backup_field(*hash, element) : backup_element(type, element),
-                           value);
+                       backup::append_element(record.type,
+                                              hash ? field_to_backup_element(*hash, element)
+                                                   : to_backup_element(type, element),
+                                              value);
                        ++next_element_;
                        return value.size() < backup::kTargetRecordSizeBytes;
                      });
@@ -239,23 +243,23 @@ class BackupRecordReader {
     return false;
   }
 
-  std::shared_ptr<const OrderedMap> map_;
+  std::shared_ptr<const OrderedMap> snapshot_;
   const bool includes_functions_;
   bool must_load_users_ = false;
-  ChangedUsers users_;  // users that read() has not returned yet
+  ChangedUsers remaining_users_;  // users that read() has not returned yet
   std::uint64_t last_write_time_ms_ = 0;
   DatabaseStates databases_;
   // The shard's record of which keys it owns. The backup skips all other keys.
   Ownership ownership_;
   std::size_t next_library_ = 0;
-  std::string next_row_{1, kValuePrefix};
-  std::uint64_t next_element_ = 0;  // position within the collection at `next_row_`
+  std::string next_row_key_{1, kValuePrefix};
+  std::uint64_t next_element_ = 0;  // position within the collection at `next_row_key_`
 };
 
 // An RPC request or reply for backing up shards that are on another node. The values of Kind are
 // part of the protocol and must never change.
 struct BackupStep {
-  enum class Kind : std::uint8_t { kBegin = 1, kRead = 2, kKeep = 3, kEnd = 4 };
+  enum class Kind : std::uint8_t { kBegin = 1, kRead = 2, kKeepAlive = 3, kEnd = 4 };
   Kind kind = Kind::kBegin;
   std::uint64_t id = 0;
   std::vector<GroupId> shards = {};  // in a kBegin request: the shards to take snapshots of
@@ -268,10 +272,10 @@ struct BackupStep {
 };
 
 // Manages the backups that clients are reading from this node.
-class Backups final : public BackupSource {
+class BackupService final : public BackupSource {
  public:
   // The maximum number of backups that may run at the same time.
-  static constexpr std::size_t kMaxBackups = 2;
+  static constexpr std::size_t kMaxConcurrentBackups = 2;
   // The limit on partial backups: shard snapshots that other nodes read for their own backups.
   static constexpr std::size_t kMaxPartialBackups = 64;
   // A backup ends if its client requests nothing for this long.
@@ -292,33 +296,34 @@ class Backups final : public BackupSource {
       return std::nullopt;
     };
     std::function<void(NodeId, const std::string& request, Waiter&)> call = {};
-    const RoutingTable& routing = shared_default<RoutingTable>();
-    Coordinator* coordinator = nullptr;  // blocks writes while shard snapshots are taken
+    const RoutingTable& routing = default_instance<RoutingTable>();
+    TransactionCoordinator* coordinator = nullptr;  // blocks writes while shard snapshots are taken
   };
-  using StartCallback = std::function<void(Result<BackupStart>)>;
+  using StartCallback = std::function<void(Result<StartedBackup>)>;
   using ReadCallback = std::function<void(Result<std::string>)>;
 
-  explicit Backups(Environment environment) : environment_(std::move(environment)) {}
-  Backups(const Backups&) = delete;
-  Backups& operator=(const Backups&) = delete;
+  explicit BackupService(Environment environment) : environment_(std::move(environment)) {}
+  BackupService(const BackupService&) = delete;
+  BackupService& operator=(const BackupService&) = delete;
 
-  void begin(const StartCallback& done) override {
+  void begin_backup(const StartCallback& done) override {
     if (is_stopping_) return done(Error{"ERR this node is stopping; back up another node"});
-    if (!environment_.routing.is_known())
+    if (!environment_.routing.has_shard_map())
       return done(Error{environment_.refusal_text(kFirstDataGroup, Refusal::kNotLeader)});
-    if (starting_backups_ + active_backups_.size() - partial_backup_count() >= kMaxBackups) {
+    if (starting_backup_count_ + active_backups_.size() - partial_backup_count() >=
+        kMaxConcurrentBackups) {
       return done(
-          Error{"ERR busy: " + std::to_string(kMaxBackups) +
+          Error{"ERR busy: " + std::to_string(kMaxConcurrentBackups) +
                 " backups are being read from this node; wait for them, or ask another node"});
     }
     begin_full_backup(done, 1, environment_.clock.now_ms());
   }
   void begin(const std::vector<GroupId>& groups, const StartCallback& done,
              TransactionId hold = {}) {
-    const std::uint64_t id = ++last_id_;
+    const std::uint64_t id = ++last_backup_id_;
     ActiveBackup& job = active_backups_.try_emplace(id, *this, id, done).first->second;
-    job.hold = hold;
-    job.first_shard_has_keys = environment_.routing.find(kFirstDataGroup)->has_keys();
+    job.write_hold_id = hold;
+    job.first_shard_has_keys = environment_.routing.find_group(kFirstDataGroup)->has_keys();
     std::map<NodeId, std::vector<GroupId>> remote_shards;
     for (const GroupId group : groups) {
       const std::optional<Leadership> remote = environment_.remote_leader(group);
@@ -329,9 +334,9 @@ class Backups final : public BackupSource {
     job.pending_steps = job.groups.size() + remote_shards.size() + 1;
     for (const auto& [node, shards] : remote_shards) begin_remote_backup(node, shards, job);
     for (LocalGroup& group : job.groups) environment_.catch_up(group.id, group);
-    on_caught_up(job);
+    on_participant_ready(job);
   }
-  void read(std::uint64_t id, const ReadCallback& done) override {
+  void read_next_records(std::uint64_t id, const ReadCallback& done) override {
     const auto found = active_backups_.find(id);
     if (found == active_backups_.end() || found->second.is_busy || found->second.has_ended) {
       return done(
@@ -340,11 +345,11 @@ class Backups final : public BackupSource {
     }
     ActiveBackup& job = found->second;
     job.is_busy = true;
-    run_on_pool([this, &job, done] {
+    run_on_backup_thread([this, &job, done] {
       Result<std::string> piece = read_local_chunk(job);
       environment_.post([this, &job, done, piece = std::move(piece)]() mutable {
         if (piece && piece->empty()) return read_remote_chunk(job, done);
-        mark_idle(job);
+        mark_idle_or_delete(job);
         done(std::move(piece));
       });
     });
@@ -352,16 +357,16 @@ class Backups final : public BackupSource {
   void include_users(std::uint64_t id) override {
     const auto found = active_backups_.find(id);
     if (found != active_backups_.end() && !found->second.is_busy)
-      found->second.groups.front().records->include_users();
+      found->second.groups.front().record_reader->include_users();
   }
   // Refuses new backups from now on, because the node is shutting down.
-  void begin_stop() { is_stopping_ = true; }
+  void refuse_new_backups() { is_stopping_ = true; }
   // Ends the backup with this id, if it is still active.
-  void end(std::uint64_t id) override {
+  void end_backup(std::uint64_t id) override {
     const auto found = active_backups_.find(id);
     if (found == active_backups_.end()) return;
     found->second.has_ended = true;
-    if (!found->second.is_busy) mark_idle(found->second);
+    if (!found->second.is_busy) mark_idle_or_delete(found->second);
   }
   // Runs pending retries, sends keepalives to other nodes that serve a backup, and ends idle
   // backups.
@@ -373,13 +378,13 @@ class Backups final : public BackupSource {
       if (now_ms - job.keepalive_sent_ms > kMaxIdleMs / 4) {
         job.keepalive_sent_ms = now_ms;
         for (const auto& [node, remote_id] : job.remote_backup_ids)
-          call(node, {Step::kKeep, remote_id});
+          send_backup_request(node, {Step::kKeepAlive, remote_id});
       }
-      if (!job.is_busy && now_ms - job.last_used_ms > kMaxIdleMs) end(id);
+      if (!job.is_busy && now_ms - job.last_used_ms > kMaxIdleMs) end_backup(id);
     }
   }
   // Handles an encoded BackupStep from another node, and passes the reply to `waiter`.
-  void answer(const std::string& request, Waiter& waiter);
+  void handle_peer_request(const std::string& request, Waiter& waiter);
 
  private:
   using Step = BackupStep::Kind;
@@ -388,11 +393,11 @@ class Backups final : public BackupSource {
   // A Raft group that a running backup reads from this node's own replica.
   struct LocalGroup final : Waiter {
     LocalGroup(ActiveBackup& of, GroupId its_id) : job(of), id(its_id) {}
-    void done(const Outcome& /*outcome*/) override {}
-    void readable() override { job.owner.on_caught_up(job); }
-    void failed(Refusal refusal) override {
+    void on_done(const Outcome& /*outcome*/) override {}
+    void on_readable() override { job.owner.on_participant_ready(job); }
+    void on_failed(Refusal refusal) override {
       job.problem = job.owner.environment_.refusal_text(id, refusal);
-      readable();
+      on_readable();
     }
 
     [[nodiscard]] bool has_keys() const {
@@ -402,24 +407,24 @@ class Backups final : public BackupSource {
     ActiveBackup& job;
     const GroupId id;
     // Used by the backup thread while it reads records.
-    std::shared_ptr<BackupRecordReader> records;
-    backup::Info info;
+    std::shared_ptr<BackupRecordReader> record_reader;
+    backup::BackupInfo info;
   };
   struct ActiveBackup {
-    ActiveBackup(Backups& its_owner, std::uint64_t its_id, StartCallback begun)
+    ActiveBackup(BackupService& its_owner, std::uint64_t its_id, StartCallback begun)
         : owner(its_owner), id(its_id), on_started(std::move(begun)) {}
 
-    Backups& owner;
+    BackupService& owner;
     const std::uint64_t id;
     StartCallback on_started;
-    TransactionId hold;  // the transaction that blocks writes during the snapshots, if any
+    TransactionId write_hold_id;  // the transaction that blocks writes during the snapshots, if any
     bool first_shard_has_keys = true;
     std::deque<LocalGroup> groups;
     std::size_t pending_steps = 0;  // catch-ups, RPCs or snapshots that have not completed yet
     std::size_t next_group = 0;
     // For each other node whose shards are still to be read, the id of the backup on that node.
     std::map<NodeId, std::uint64_t> remote_backup_ids;
-    backup::Info remote_info;
+    backup::BackupInfo remote_info;
     std::uint64_t keepalive_sent_ms = 0;
     std::string problem;  // why the backup can't begin; empty if it can
     std::uint64_t last_used_ms = 0;
@@ -428,56 +433,57 @@ class Backups final : public BackupSource {
   };
 
   // The error for a backup whose shard snapshots do not show the same point in time.
-  static constexpr std::string_view kInconsistentFreezeError =
+  static constexpr std::string_view kInconsistentSnapshotError =
       "TRYAGAIN the shards could not be frozen at one moment";
 
   void begin_full_backup(const StartCallback& done, int attempt, std::uint64_t began_ms) {
     constexpr int kMaxAttempts = 8;
     // How long to retry while a shard has no leader, as happens after its replicas have moved.
-    constexpr std::uint64_t kAwaitLeadersMs = 2'000;
-    const auto begun = [=, this](Result<BackupStart> start) {
+    constexpr std::uint64_t kLeaderWaitTimeoutMs = 2'000;
+    const auto begun = [=, this](Result<StartedBackup> start) {
       if (start || is_stopping_) return done(std::move(start));
       const bool awaits_leader = start.error().text.starts_with("CLUSTERDOWN") &&
-                                 !environment_.routing.has_one_owner() &&
-                                 environment_.clock.now_ms() < began_ms + kAwaitLeadersMs;
-      const bool should_retry = awaits_leader || (start.error().text == kInconsistentFreezeError &&
-                                                  attempt < kMaxAttempts);
+                                 !environment_.routing.is_unsharded_cluster() &&
+                                 environment_.clock.now_ms() < began_ms + kLeaderWaitTimeoutMs;
+      const bool should_retry =
+          awaits_leader ||
+          (start.error().text == kInconsistentSnapshotError && attempt < kMaxAttempts);
       if (!should_retry) return done(std::move(start));
-      ++starting_backups_;
+      ++starting_backup_count_;
       retries_.emplace_back([=, this] {
-        --starting_backups_;
+        --starting_backup_count_;
         begin_full_backup(done, awaits_leader ? attempt : attempt + 1, began_ms);
       });
     };
     const std::vector<GroupId> groups = environment_.routing.data_groups();
-    if (environment_.routing.has_one_owner()) return begin(groups, begun);
+    if (environment_.routing.is_unsharded_cluster()) return begin(groups, begun);
     // Start writing the applied changes to RocksDB now, so that the snapshots block client writes
     // for a shorter time.
     for (const GroupId group : groups) environment_.storage.write_soon(group);
-    const TransactionId hold = environment_.coordinator->next_id();
+    const TransactionId hold = environment_.coordinator->next_transaction_id();
     const auto frozen = [=, this,
-                         shards = environment_.routing.shards()](Result<BackupStart> start) {
-      environment_.coordinator->release(hold, shards);
+                         shards = environment_.routing.shards()](Result<StartedBackup> start) {
+      environment_.coordinator->release_locks(hold, shards);
       begun(std::move(start));
     };
-    ++starting_backups_;
-    environment_.coordinator->hold_writes(
+    ++starting_backup_count_;
+    environment_.coordinator->block_all_writes(
         hold, waiters_.add([=, this, routing_epoch = environment_.routing.routing_epoch()](
                                const Outcome* outcome) {
-          --starting_backups_;
+          --starting_backup_count_;
           if (outcome == nullptr)
             return begun(
                 Error{"CLUSTERDOWN a shard has no leader, or does not answer; see seshat shards"});
           if (outcome->kind != Outcome::Kind::kOk)
-            return begun(Error{std::string(kInconsistentFreezeError)});
+            return begun(Error{std::string(kInconsistentSnapshotError)});
           routing_epoch == environment_.routing.routing_epoch()
               ? begin(groups, frozen, hold)
-              : frozen(Error{std::string(kInconsistentFreezeError)});
+              : frozen(Error{std::string(kInconsistentSnapshotError)});
         }));
   }
   // Returns whether the group has replicas on selected nodes only, rather than on every node.
-  [[nodiscard]] bool is_placed(GroupId id) const {
-    const GroupInfo* group = environment_.routing.find(id);
+  [[nodiscard]] bool is_on_subset_of_nodes(GroupId id) const {
+    const GroupInfo* group = environment_.routing.find_group(id);
     return group != nullptr && group->is_placed;
   }
   // Returns how many partial backups this node serves to other nodes. These are the backups without
@@ -489,7 +495,8 @@ class Backups final : public BackupSource {
   }
   // Sends a backup request to `node`. If no valid reply arrives, `on_reply` gets one with an error
   // text.
-  void call(NodeId node, const BackupStep& step, const ReplyCallback& on_reply = {}) {
+  void send_backup_request(NodeId node, const BackupStep& step,
+                           const ReplyCallback& on_reply = {}) {
     Waiter& waiter = waiters_.add([node, on_reply](const Outcome* outcome) {
       BackupStep reply;
       if (outcome == nullptr || !protobuf::decode<proto::BackupStep>(outcome->reply, reply)) {
@@ -504,23 +511,23 @@ class Backups final : public BackupSource {
   void read_remote_chunk(ActiveBackup& job, const ReadCallback& done);
   // Counts one local group or remote node as ready for the backup. Once all are ready, takes
   // snapshots of the local groups. May delete `job`.
-  void on_caught_up(ActiveBackup& job) {
+  void on_participant_ready(ActiveBackup& job) {
     if (--job.pending_steps != 0) return;
     if (!job.problem.empty()) return report_backup_start(job);
     job.pending_steps = job.groups.size();
-    for (LocalGroup& group : job.groups) freeze(group);
+    for (LocalGroup& group : job.groups) snapshot_group(group);
   }
   // Takes a snapshot of the group's data. Redis function libraries are backed up only from the
   // first data group, because the other shards store the same libraries.
-  void freeze(LocalGroup& group) {
+  void snapshot_group(LocalGroup& group) {
     environment_.storage.freeze(group.id, [this, &group](const auto& map) {
       auto records = std::make_shared<BackupRecordReader>(map, group.id == kFirstDataGroup);
-      Result<backup::Info> info =
+      Result<backup::BackupInfo> info =
           map != nullptr ? records->read_info() : Error{"ERR storage failure"};
-      if (info && group.has_keys() && !records->is_consistent_with(group.job.hold))
-        info = Error{std::string(kInconsistentFreezeError)};
+      if (info && group.has_keys() && !records->is_snapshot_consistent(group.job.write_hold_id))
+        info = Error{std::string(kInconsistentSnapshotError)};
       environment_.post([this, &group, records = std::move(records), info = std::move(info)] {
-        group.records = records;
+        group.record_reader = records;
         if (info) group.info = *info;
         if (!info) group.job.problem = info.error().text;
         if (--group.job.pending_steps == 0) report_backup_start(group.job);
@@ -530,22 +537,22 @@ class Backups final : public BackupSource {
   void report_backup_start(ActiveBackup& job) {
     const StartCallback answer = std::move(job.on_started);
     const std::string problem = job.problem;
-    BackupStart start{job.id, info_of(job)};
+    StartedBackup start{job.id, combined_backup_info(job)};
     if (!problem.empty()) job.has_ended = true;
-    mark_idle(job);
+    mark_idle_or_delete(job);
     problem.empty() ? answer(std::move(start)) : answer(Error{problem});
   }
   // Returns the metadata of the whole backup, combined from its local and remote shards.
-  [[nodiscard]] backup::Info info_of(const ActiveBackup& job) const {
-    backup::Info info = job.remote_info;
+  [[nodiscard]] backup::BackupInfo combined_backup_info(const ActiveBackup& job) const {
+    backup::BackupInfo info = job.remote_info;
     for (const LocalGroup& group : job.groups) {
-      if (job.hold == TransactionId{}) info = group.info;
-      if (job.hold == TransactionId{} || !group.has_keys()) continue;
+      if (job.write_hold_id == TransactionId{}) info = group.info;
+      if (job.write_hold_id == TransactionId{} || !group.has_keys()) continue;
       info.key_count += group.info.key_count;
       info.shards.push_back({group.id.value, group.info.index, group.info.term});
     }
     std::ranges::sort(info.shards, {}, [](const auto& position) { return position.shard; });
-    info.keeps_database_0 = !info.shards.empty() && !environment_.routing.is_sharded(0);
+    info.is_database_0_unsharded = !info.shards.empty() && !environment_.routing.is_sharded(0);
     info.cluster_id = environment_.cluster_id();
     info.taken_at_ms = environment_.clock.wall_ms();
     info.version = kVersion;
@@ -554,26 +561,29 @@ class Backups final : public BackupSource {
   // Returns the next chunk of records from the local groups, or "" at the end. Runs on `pool_`.
   [[nodiscard]] static Result<std::string> read_local_chunk(ActiveBackup& job) {
     for (; job.next_group < job.groups.size(); ++job.next_group) {
-      Result<std::string> piece = job.groups[job.next_group].records->read(kChunkSizeBytes);
+      Result<std::string> piece =
+          job.groups[job.next_group].record_reader->read_next_chunk(kChunkSizeBytes);
       if (!piece || !piece->empty()) return piece;
     }
     return std::string();
   }
   // Marks the backup as idle, and deletes it if it has ended. Call it when no operation refers to
   // `job` any more.
-  void mark_idle(ActiveBackup& job) {
+  void mark_idle_or_delete(ActiveBackup& job) {
     job.is_busy = false;
     job.last_used_ms = environment_.clock.now_ms();
     if (!job.has_ended) return;
-    for (const auto& [node, remote_id] : job.remote_backup_ids) call(node, {Step::kEnd, remote_id});
+    for (const auto& [node, remote_id] : job.remote_backup_ids)
+      send_backup_request(node, {Step::kEnd, remote_id});
     // Release the snapshots on the backup thread, because releasing one may delete files.
     for (LocalGroup& group : job.groups) {
-      if (group.records != nullptr) run_on_pool([records = std::move(group.records)] {});
+      if (group.record_reader != nullptr)
+        run_on_backup_thread([records = std::move(group.record_reader)] {});
     }
     active_backups_.erase(job.id);
   }
-  void run_on_pool(std::function<void()> work) {
-    if (!std::exchange(has_thread_, true)) {
+  void run_on_backup_thread(std::function<void()> work) {
+    if (!std::exchange(is_pool_started_, true)) {
       pool_.start(1, "seshat-backup");
       pool_.post(lower_thread_priority);
     }
@@ -584,60 +594,63 @@ class Backups final : public BackupSource {
   std::map<std::uint64_t, ActiveBackup> active_backups_;
   CallbackWaiters waiters_;
   // The number of backups that are starting and are not in `active_backups_` yet.
-  std::size_t starting_backups_ = 0;
+  std::size_t starting_backup_count_ = 0;
   std::vector<std::function<void()>> retries_;
   // The last backup id. It starts from the clock, because other nodes may still use ids from before
   // this node restarted.
-  std::uint64_t last_id_ = environment_.clock.wall_ms() << 10;
-  WorkPool pool_;  // one thread, started by the first backup
+  std::uint64_t last_backup_id_ = environment_.clock.wall_ms() << 10;
+  ThreadPool pool_;  // one thread, started by the first backup
   // Whether the thread of `pool_` was started.
-  bool has_thread_ = false;
+  bool is_pool_started_ = false;
   bool is_stopping_ = false;
 };
 
 // ---- Shards on other nodes ----------------------------------------------------------------------
 
-inline void Backups::begin_remote_backup(NodeId node, const std::vector<GroupId>& shards,
-                                         ActiveBackup& job) {
+inline void BackupService::begin_remote_backup(NodeId node, const std::vector<GroupId>& shards,
+                                               ActiveBackup& job) {
   if (node == NodeId{}) {
     job.problem = environment_.refusal_text(shards.front(), Refusal::kNotLeader);
-    return on_caught_up(job);
+    return on_participant_ready(job);
   }
-  call(node, {.shards = shards, .hold = job.hold}, [this, node, &job](const BackupStep& answer) {
-    if (!answer.problem.empty()) job.problem = answer.problem;
-    if (answer.problem.empty()) job.remote_backup_ids[node] = answer.id;
-    job.remote_info.key_count += answer.key_count;
-    std::ranges::copy(answer.positions, std::back_inserter(job.remote_info.shards));
-    on_caught_up(job);
-  });
+  send_backup_request(node, {.shards = shards, .hold = job.write_hold_id},
+                      [this, node, &job](const BackupStep& answer) {
+                        if (!answer.problem.empty()) job.problem = answer.problem;
+                        if (answer.problem.empty()) job.remote_backup_ids[node] = answer.id;
+                        job.remote_info.key_count += answer.key_count;
+                        std::ranges::copy(answer.positions,
+                                          std::back_inserter(job.remote_info.shards));
+                        on_participant_ready(job);
+                      });
 }
 
 // Reads the next chunk of records from shards on another node. An error ends the backup, because a
 // retry could skip a chunk whose reply was lost.
-inline void Backups::read_remote_chunk(ActiveBackup& job, const ReadCallback& done) {
+inline void BackupService::read_remote_chunk(ActiveBackup& job, const ReadCallback& done) {
   if (job.remote_backup_ids.empty()) {
-    mark_idle(job);
+    mark_idle_or_delete(job);
     return done(std::string());
   }
   const NodeId node = job.remote_backup_ids.begin()->first;
-  call(node, {Step::kRead, job.remote_backup_ids.at(node)},
-       [this, node, &job, done](BackupStep answer) {
-         if (answer.problem.empty() && answer.piece.empty()) {
-           call(node, {Step::kEnd, job.remote_backup_ids.extract(node).mapped()});
-           return read_remote_chunk(job, done);
-         }
-         job.has_ended = job.has_ended || !answer.problem.empty();
-         mark_idle(job);
-         answer.problem.empty() ? done(std::move(answer.piece)) : done(Error{answer.problem});
-       });
+  send_backup_request(
+      node, {Step::kRead, job.remote_backup_ids.at(node)},
+      [this, node, &job, done](BackupStep answer) {
+        if (answer.problem.empty() && answer.piece.empty()) {
+          send_backup_request(node, {Step::kEnd, job.remote_backup_ids.extract(node).mapped()});
+          return read_remote_chunk(job, done);
+        }
+        job.has_ended = job.has_ended || !answer.problem.empty();
+        mark_idle_or_delete(job);
+        answer.problem.empty() ? done(std::move(answer.piece)) : done(Error{answer.problem});
+      });
 }
 
-inline void Backups::answer(const std::string& request, Waiter& waiter) {
+inline void BackupService::handle_peer_request(const std::string& request, Waiter& waiter) {
   const auto reply = [&waiter](const BackupStep& answer) {
-    waiter.done({Outcome::Kind::kReply, 0, protobuf::encode<proto::BackupStep>(answer)});
+    waiter.on_done({Outcome::Kind::kReply, 0, protobuf::encode<proto::BackupStep>(answer)});
   };
   const auto is_here = [this](GroupId id) {
-    return is_placed(id) && !environment_.remote_leader(id);
+    return is_on_subset_of_nodes(id) && !environment_.remote_leader(id);
   };
   BackupStep step;
   if (!protobuf::decode<proto::BackupStep>(request, step) ||
@@ -650,7 +663,7 @@ inline void Backups::answer(const std::string& request, Waiter& waiter) {
     }
     return begin(
         step.shards,
-        [reply](const Result<BackupStart>& start) {
+        [reply](const Result<StartedBackup>& start) {
           if (!start) return reply({.problem = start.error().text});
           reply({.id = start->id,
                  .positions = start->info.shards,
@@ -659,13 +672,13 @@ inline void Backups::answer(const std::string& request, Waiter& waiter) {
         step.hold);
   }
   if (step.kind == Step::kRead) {
-    return read(step.id, [reply](Result<std::string> piece) {
+    return read_next_records(step.id, [reply](Result<std::string> piece) {
       piece ? reply({.piece = *std::move(piece)}) : reply({.problem = piece.error().text});
     });
   }
   const auto found = active_backups_.find(step.id);
   if (found != active_backups_.end()) found->second.last_used_ms = environment_.clock.now_ms();
-  if (step.kind == Step::kEnd) end(step.id);
+  if (step.kind == Step::kEnd) end_backup(step.id);
   reply({});
 }
 
@@ -691,7 +704,7 @@ class BackgroundSave {
     const NodeClock& clock;
     Logger logger;
   };
-  BackgroundSave(Backups& backups, Environment environment)
+  BackgroundSave(BackupService& backups, Environment environment)
       : backups_(backups),
         environment_(std::move(environment)),
         status_{.last_saved_at_secs = environment_.clock.wall_ms() / 1000} {}
@@ -700,11 +713,11 @@ class BackgroundSave {
 
   void begin() {
     status_.is_running = true;
-    status_.began_ms = environment_.clock.now_ms();
-    backups_.begin([this](const Result<BackupStart>& start) {
-      if (!start) return end(start.error());
+    status_.started_at_ms = environment_.clock.now_ms();
+    backups_.begin_backup([this](const Result<StartedBackup>& start) {
+      if (!start) return finish_save(start.error());
       backup_ = *start;
-      read_next();
+      save_next_chunk();
     });
   }
   [[nodiscard]] const SaveStatus& status() const { return status_; }
@@ -712,26 +725,27 @@ class BackgroundSave {
  private:
   // Reads the next chunk of the backup and writes it on a background thread. Repeats until the
   // backup ends or fails.
-  void read_next() {
-    backups_.read(backup_.id, [this](const Result<std::string>& piece) {
-      if (!piece) return end(piece.error());
-      if (!std::exchange(has_thread_, true)) {
+  void save_next_chunk() {
+    backups_.read_next_records(backup_.id, [this](const Result<std::string>& piece) {
+      if (!piece) return finish_save(piece.error());
+      if (!std::exchange(is_pool_started_, true)) {
         pool_.start(1, "seshat-save");
         pool_.post(lower_thread_priority);
       }
       pool_.post([this, records = *piece] {
-        environment_.post([this, written = write(records), is_last = records.empty()] {
-          written && !is_last ? read_next() : end(written);
-        });
+        environment_.post(
+            [this, written = write_chunk_or_commit(records), is_last = records.empty()] {
+              written && !is_last ? save_next_chunk() : finish_save(written);
+            });
       });
     });
   }
   // Appends records to the RDB file, or commits the file if `records` is empty. Runs on `pool_`.
   // The event loop does not touch the file until this function returns.
-  [[nodiscard]] Result<void> write(std::string_view records) {
-    if (Result<void> checked = check_disk(); !checked) return checked;
+  [[nodiscard]] Result<void> write_chunk_or_commit(std::string_view records) {
+    if (Result<void> checked = check_free_disk_space(); !checked) return checked;
     if (!file_) {
-      Result<backup::NewFile> created = backup::NewFile::create(environment_.path);
+      Result<backup::AtomicFile> created = backup::AtomicFile::create(environment_.path);
       if (!created) return created.error();
       file_.emplace(*std::move(created));
       writer_ = std::make_unique<backup::RdbWriter>(
@@ -750,7 +764,7 @@ class BackgroundSave {
   }
   // Returns an error if free disk space is below the minimum. Storage::disk_low() is not enough: it
   // lags by up to a second, and the file grows fast.
-  [[nodiscard]] Result<void> check_disk() const {
+  [[nodiscard]] Result<void> check_free_disk_space() const {
     std::error_code error;
     const auto directory = std::filesystem::path(environment_.path).parent_path();
     const std::filesystem::space_info space = std::filesystem::space(directory, error);
@@ -759,30 +773,30 @@ class BackgroundSave {
                  std::to_string(environment_.min_free_disk_mb) +
                  " MB). Free some space, or use `seshat backup` with a file on another disk"};
   }
-  void end(const Result<void>& result) {
-    if (backup_.id != 0) backups_.end(std::exchange(backup_.id, 0));
+  void finish_save(const Result<void>& result) {
+    if (backup_.id != 0) backups_.end_backup(std::exchange(backup_.id, 0));
     writer_.reset();
     file_.reset();
     status_.is_running = false;
-    status_.last_duration_ms = environment_.clock.now_ms() - status_.began_ms;
-    status_.problem = result ? "" : result.error().text;
+    status_.last_duration_ms = environment_.clock.now_ms() - status_.started_at_ms;
+    status_.last_error = result ? "" : result.error().text;
     if (result) {
       status_.last_saved_at_secs = environment_.clock.wall_ms() / 1000;
     } else {
       environment_.logger.error("BGSAVE failed",
-                                {{"file", environment_.path}, {"reason", status_.problem}});
+                                {{"file", environment_.path}, {"reason", status_.last_error}});
     }
   }
 
-  Backups& backups_;
+  BackupService& backups_;
   const Environment environment_;
   SaveStatus status_;
-  BackupStart backup_;
-  // The output file and its writer. The thread of `pool_` uses them during write().
-  std::optional<backup::NewFile> file_;
+  StartedBackup backup_;
+  // The output file and its writer. The thread of `pool_` uses them during write_chunk_or_commit().
+  std::optional<backup::AtomicFile> file_;
   std::unique_ptr<backup::RdbWriter> writer_;
-  bool has_thread_ = false;
-  WorkPool pool_;  // destroyed first, because its work uses the other members
+  bool is_pool_started_ = false;
+  ThreadPool pool_;  // destroyed first, because its work uses the other members
 };
 
 }  // namespace seshat

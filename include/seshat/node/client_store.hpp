@@ -28,11 +28,11 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     const NodeLifecycle& lifecycle;
     const WriteLimits& limits;
     const Groups& groups;
-    const Publishing& publishing;
+    const PubSubRelay& publishing;
     Storage& storage;
     ClusterMember& cluster;
     SnapshotExchange& snapshot_exchange;
-    KeyReports& reports;
+    KeyChangeReports& reports;
     // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
   };
@@ -41,39 +41,39 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // first forwarded request. Both must be random, so that ids differ in each process.
   ClientStore(Environment node, RaftListener& listener, std::uint64_t origin,
               std::uint64_t first_id)
-      : node_(std::move(node)),
-        coordinator_(*this, node_.clock, origin),
-        forwarding_(node_.groups.replicas(), node_.clock, node_.limits.forwarding_timeout_ms(),
-                    first_id, *this, &listener) {
-    forwarding_.set_request_timeout_ms(node_.config.limits.request_timeout_secs * 1000);
+      : environment_(std::move(node)),
+        coordinator_(*this, environment_.clock, origin),
+        forwarding_(environment_.groups.replicas(), environment_.clock,
+                    environment_.limits.forwarding_timeout_ms(), first_id, *this, &listener) {
+    forwarding_.set_slow_leader_timeout_ms(environment_.config.limits.request_timeout_secs * 1000);
   }
 
   [[nodiscard]] Forwarding& forwarding() { return forwarding_; }
   // Returns whether some shard has no reachable leader now, but should elect one soon.
   [[nodiscard]] bool check_pending_elections() {
-    return elections_.update(node_.groups, node_.lifecycle.is_serving());
+    return elections_.update(environment_.groups, environment_.lifecycle.is_serving());
   }
   // Ends all backups, which releases their storage snapshots. Do not use this object afterwards.
   void close() { backups_.reset(); }
   // Returns the number of reads by this node's clients.
-  [[nodiscard]] std::uint64_t reads() const { return read_count_; }
+  [[nodiscard]] std::uint64_t read_count() const { return read_count_; }
   [[nodiscard]] bool is_idle() const { return change_waiters_.empty() && coordinator_.is_idle(); }
   void tick() {
-    std::vector<Coordinator::LocalShard> shards;
-    for (const Shard* shard : node_.groups.shards()) {
-      const std::shared_ptr<const Guard>& guard = shard->guard().current();
+    std::vector<TransactionCoordinator::LocalShard> shards;
+    for (const Shard* shard : environment_.groups.shards()) {
+      const std::shared_ptr<const ShardAccessState>& guard = shard->access_state().current();
       if (guard->prepared.empty() && guard->committed.empty()) continue;
-      const bool is_current =
-          shard->raft().leader() != NodeId{} && shard->behind_ms() < Coordinator::kTimeoutMs;
+      const bool is_current = shard->raft().leader() != NodeId{} &&
+                              shard->apply_lag_ms() < TransactionCoordinator::kTransactionTimeoutMs;
       shards.push_back({shard->id(), guard, shard->raft().is_leader(), is_current});
     }
-    wake(true);
+    wake_change_waiters(true);
     coordinator_.tick(shards);
   }
 
-  // Schedules the await_change() callbacks of groups whose routing, locks or leader have changed.
+  // Schedules the run_on_shard_change() callbacks of groups whose routing, locks or leader have changed.
   // If `is_tick` is set, schedules all callbacks.
-  void wake(bool is_tick) {
+  void wake_change_waiters(bool is_tick) {
     if (change_waiters_.empty()) return;
     std::erase_if(change_waiters_, [&](ChangeWaiter& each) {
       if (!is_tick && each.watched_state == watched_state_of(each.group)) return false;
@@ -82,270 +82,284 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     });
   }
   // Remembers which slots have moved away from this node's shards. Call it with each new shard map.
-  void on_map_changed() {
+  void on_shard_map_changed() {
     for (const GroupInfo& before :
-         std::exchange(previous_shards_,
-                       routing().is_known() ? routing().map().shards : std::vector<GroupInfo>())) {
-      const GroupInfo* now = routing().find(before.id);
-      if (now == nullptr || now->slots == before.slots || !was_master(before.id, 0)) continue;
-      former_slots_ = former_slots() | (KeySet{before.slots} - now->keys()).units();
-      former_slots_expiry_ms_ = node_.clock.now_ms() + Shard::kLongestScanMs;
+         std::exchange(previous_shards_, routing().has_shard_map() ? routing().map().shards
+                                                                   : std::vector<GroupInfo>())) {
+      const GroupInfo* now = routing().find_group(before.id);
+      if (now == nullptr || now->slots == before.slots || !was_master_within(before.id, 0))
+        continue;
+      former_slots_ = recently_moved_slots() | (KeySet{before.slots} - now->keys()).to_bitset();
+      former_slots_expiry_ms_ = environment_.clock.now_ms() + Shard::kMaxScanDurationMs;
     }
   }
 
   // Initializes the store from the state restored from disk. A restarted node treats its stored ACL
   // users as complete, unless it was still joining the cluster.
   void start() {
-    const ClusterMember& cluster = node_.cluster;
-    awaits_cluster_version_ = !cluster.membership().record() && node_.config.cluster.auto_upgrade;
-    knows_all_users_ = node_.groups.replica(kFirstDataGroup).raft().last_applied() != Index{} &&
-                       !cluster.is_joining() &&
-                       cluster.membership().state(cluster.id()) != MemberState::kJoining;
+    const ClusterMember& cluster = environment_.cluster;
+    awaits_cluster_version_ =
+        !cluster.membership().record() && environment_.config.cluster.auto_upgrade;
+    knows_all_acl_users_ =
+        environment_.groups.replica(kFirstDataGroup).raft().last_applied() != Index{} &&
+        !cluster.is_joining() &&
+        cluster.membership().member_state(cluster.id()) != MemberState::kJoining;
   }
   void set_remote_reader(RemoteReader* reader) { remote_reader_ = reader; }
   // Ends each pause of client requests whose cause is gone, such as a full log or an election.
   // Returns true if a pause has ended, so that the caller should resume the requests.
   [[nodiscard]] bool end_write_pause() {
-    const auto has_room = [this](GroupId group) { return !forwarding_.is_full(group); };
+    const auto has_room = [this](GroupId group) { return !forwarding_.should_delay_writes(group); };
     bool may_continue = std::erase_if(paused_groups_, has_room) != 0;
-    for (const auto& shard : node_.groups.shards())
+    for (const auto& shard : environment_.groups.shards())
       may_continue = shard->end_write_pause() || may_continue;
-    if (version_wait_deadline_ms_ != 0 && !pause_for_version())
+    if (version_wait_deadline_ms_ != 0 && !pause_if_version_pending())
       may_continue = std::exchange(awaits_cluster_version_, false) || may_continue;
     return elections_.take_leader_wait_ended() || may_continue;
   }
   // Calls the waiter once this node has applied all writes acknowledged before the call. Unlike
-  // read(), this does not depend on client.follower_reads.
+  // notify_when_readable(), this does not depend on client.follower_reads.
   void catch_up(GroupId group, Waiter& waiter) {
-    if (may_forward(group)) return forwarding_.read(group, 0, waiter);
-    node_.groups.replica(group).read({}, waiter);
+    if (can_forward_to_leader(group)) return forwarding_.request_read_index(group, 0, waiter);
+    environment_.groups.replica(group).read({}, waiter);
   }
 
   // ---- ReplicatedStore
-  [[nodiscard]] const RoutingTable& routing() const override { return node_.cluster.routing(); }
-  [[nodiscard]] KeyReports& reports() override { return node_.reports; }
-  [[nodiscard]] Backups& backups() override { return *backups_; }
+  [[nodiscard]] const RoutingTable& routing() const override {
+    return environment_.cluster.routing();
+  }
+  [[nodiscard]] KeyChangeReports& key_change_reports() override { return environment_.reports; }
+  [[nodiscard]] BackupService& backups() override { return *backups_; }
   // Returns whether this node leads the group, or nullopt if no leader is known.
-  [[nodiscard]] std::optional<bool> leads(GroupId group) const override {
+  [[nodiscard]] std::optional<bool> is_leader_of(GroupId group) const override {
     if (placement().leader(group) == NodeId{}) return std::nullopt;
-    return node_.groups[group].raft().is_leader();
+    return environment_.groups[group].raft().is_leader();
   }
   // Returns whether this node may have led the group within the last `ms` milliseconds. Always
   // returns true on the group's preferred leader, which may have led before it restarted.
-  [[nodiscard]] bool was_master(GroupId group, std::uint64_t ms) const override {
-    return routing().find(group)->preferred_leader == node_.cluster.id() ||
-           node_.groups[group].has_led_within(ms);
+  [[nodiscard]] bool was_master_within(GroupId group, std::uint64_t ms) const override {
+    return routing().find_group(group)->preferred_leader == environment_.cluster.id() ||
+           environment_.groups[group].has_led_within(ms);
   }
-  [[nodiscard]] std::uint64_t replica_number(GroupId group) const override {
-    return placement().replica_number(group);
+  [[nodiscard]] std::uint64_t replica_generation(GroupId group) const override {
+    return placement().replica_generation(group);
   }
   // Sends an encoded read to the group's leader, which executes it.
-  void read_remotely(GroupId group, WriteMark after, std::string body, Waiter& waiter) override {
-    if (!node_.lifecycle.is_serving() || !forwards(waiter))
-      return waiter.failed(Refusal::kNotLeader);
+  void read_remotely(GroupId group, WriteTicket after, std::string body, Waiter& waiter) override {
+    if (!environment_.lifecycle.is_serving() || !forwards(waiter))
+      return waiter.on_failed(Refusal::kNotLeader);
     forwarding_.read_remotely(group, after.forwarded_id, std::move(body), waiter);
   }
   [[nodiscard]] bool awaits_leader(GroupId group) const override {
-    return elections_.is_awaited(group);
+    return elections_.is_awaiting_leader(group);
   }
   // Appends the operation to the group's log, or forwards it to the leader. Internal operations on
   // behalf of a read, such as advancing the expiry clock, are forwarded even if the client's own
   // writes would be redirected (Executor::advance_time_and_retry).
-  WriteMark propose(GroupId group, Operation operation, Waiter& waiter) override {
+  WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (operation.type == OperationType::kScripts)
-      operation.after_message = node_.publishing.last_sent();
-    if (!node_.limits.fit_to_all_nodes(operation)) {
-      waiter.failed(Refusal::kRequestTooLarge);
+      operation.after_message = environment_.publishing.last_sent_message_id();
+    if (!environment_.limits.enforce_cluster_limits(operation)) {
+      waiter.on_failed(Refusal::kRequestTooLarge);
       return {};
     }
-    const bool is_for_read =
-        operation.type == OperationType::kTime || operation.type == OperationType::kKeepRemovals;
-    if ((!node_.lifecycle.is_stopping || ends_transaction(operation)) && may_forward(group) &&
-        (is_for_read || forwards(waiter))) {
-      return {{}, forwarding_.propose(group, codec::encode(operation), waiter, operation.type)};
+    const bool is_for_read = operation.type == OperationType::kAdvanceClock ||
+                             operation.type == OperationType::kTrackRemovals;
+    if ((!environment_.lifecycle.is_stopping || ends_transaction(operation)) &&
+        can_forward_to_leader(group) && (is_for_read || forwards(waiter))) {
+      return {{},
+              forwarding_.forward_write(group, codec::encode(operation), waiter, operation.type)};
     }
     if (!placement().has_replica(group)) {
-      waiter.failed(refusal_without_replica(group));
+      waiter.on_failed(refusal_without_replica(group));
       return {};
     }
-    return {append(group, std::move(operation), waiter)};
+    return {propose_locally(group, std::move(operation), waiter)};
   }
   void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                            Waiter& waiter) override {
     Operation limited = operation;
-    if (!node_.limits.fit_to_all_nodes(limited)) return waiter.failed(Refusal::kRequestTooLarge);
+    if (!environment_.limits.enforce_cluster_limits(limited))
+      return waiter.on_failed(Refusal::kRequestTooLarge);
     // Postpone a retry while this node's shard map may be stale. Otherwise each attempt would lock
     // keys in one shard, only to be refused by another.
-    const raft::Raft& system = node_.cluster.raft();
+    const raft::Raft& system = environment_.cluster.raft();
     if (waited_ms != 0 && (system.last_applied() < system.commit_index() || system.disk_stalled()))
-      return waiter.done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
+      return waiter.on_done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
     coordinator_.commit(limited, waited_ms, waiter);
   }
   // Returns the last two-phase commit entry that this node has proposed to `group`.
-  [[nodiscard]] WriteMark last_commit_step(GroupId group) const override {
+  [[nodiscard]] WriteTicket last_commit_step(GroupId group) const override {
     return coordinator_.last_proposal(group);
   }
   // Returns the shard's key ownership and transaction locks.
-  [[nodiscard]] const SharedGuard& guard(GroupId group) const override {
-    return node_.groups[group].guard();
+  [[nodiscard]] const PublishedAccessState& access_state(GroupId group) const override {
+    return environment_.groups[group].access_state();
   }
   // Runs `work` when the shard map or the group's leader, key locks or key ownership change, or at
   // the next tick.
-  void await_change(GroupId group, std::function<void()> work) override {
+  void run_on_shard_change(GroupId group, std::function<void()> work) override {
     change_waiters_.push_back({group, watched_state_of(group), std::move(work)});
   }
-  [[nodiscard]] KeyUnits former_slots() const override {
-    return node_.clock.now_ms() < former_slots_expiry_ms_ ? former_slots_ : KeyUnits{};
+  [[nodiscard]] KeyUnits recently_moved_slots() const override {
+    return environment_.clock.now_ms() < former_slots_expiry_ms_ ? former_slots_ : KeyUnits{};
   }
-  [[nodiscard]] bool readable(GroupId group, WriteMark after, bool read_only) override {
+  [[nodiscard]] bool can_read_now(GroupId group, WriteTicket after, bool read_only) override {
     ++read_count_;
-    return node_.groups[group].replica().readable(after.index) ||
-           (read_only && may_serve_stale_read(group, after));
+    return environment_.groups[group].replica().can_read_now(after.index) ||
+           (read_only && can_serve_stale_read(group, after));
   }
-  void read(GroupId group, WriteMark after, bool read_only, Waiter& waiter) override {
-    if (!placement().has_replica(group)) return waiter.failed(refusal_without_replica(group));
+  void notify_when_readable(GroupId group, WriteTicket after, bool read_only,
+                            Waiter& waiter) override {
+    if (!placement().has_replica(group)) return waiter.on_failed(refusal_without_replica(group));
     const bool reads_here =
-        read_only && node_.config.client.follower_reads != Config::FollowerReads::kOff;
-    if (!node_.lifecycle.is_stopping && may_forward(group) && (reads_here || forwards(waiter))) {
-      return forwarding_.read(group, after.forwarded_id, waiter);
+        read_only && environment_.config.client.follower_reads != Config::FollowerReads::kOff;
+    if (!environment_.lifecycle.is_stopping && can_forward_to_leader(group) &&
+        (reads_here || forwards(waiter))) {
+      return forwarding_.request_read_index(group, after.forwarded_id, waiter);
     }
-    node_.groups.replica(group).read(after.index, waiter);
+    environment_.groups.replica(group).read(after.index, waiter);
   }
   // Returns whether a follower forwards a client's requests to the leader instead of replying
   // MOVED. With several shards, client.on_follower = "auto" always forwards, because clients may
   // have been told that one node serves all slots (cluster/topology.hpp).
-  [[nodiscard]] bool forwards(bool follows_moved) const override {
-    using OnFollower = Config::OnFollower;
-    const OnFollower on_follower = node_.config.client.on_follower;
+  [[nodiscard]] bool forwards_to_leader(bool follows_moved) const override {
+    using OnFollower = Config::FollowerRequestPolicy;
+    const OnFollower on_follower = environment_.config.client.on_follower;
     return on_follower == OnFollower::kForward ||
-           (on_follower == OnFollower::kAuto && (!follows_moved || !routing().has_one_owner()));
+           (on_follower == OnFollower::kAuto &&
+            (!follows_moved || !routing().is_unsharded_cluster()));
   }
-  [[nodiscard]] bool redirects(GroupId group, bool follows_moved) const override {
-    return may_forward(group) && !forwards(follows_moved);
+  [[nodiscard]] bool would_redirect_write(GroupId group, bool follows_moved) const override {
+    return can_forward_to_leader(group) && !forwards_to_leader(follows_moved);
   }
   [[nodiscard]] ChangedUsers take_changed_users() override {
-    return node_.groups[kFirstDataGroup].take_changed_users();
+    return environment_.groups[kFirstDataGroup].take_changed_users();
   }
   // Returns whether this node knows all ACL users of the cluster. A new node must first learn a
   // current commit index from the leader, and apply its log up to that index.
   [[nodiscard]] bool has_cluster_users() override {
-    if (knows_all_users_) return true;
-    const raft::Raft& raft = node_.groups.replica(kFirstDataGroup).raft();
-    if (!all_users_known_index_ && raft.is_current()) all_users_known_index_ = raft.commit_index();
-    knows_all_users_ = all_users_known_index_ && raft.last_applied() >= *all_users_known_index_;
-    return knows_all_users_;
+    if (knows_all_acl_users_) return true;
+    const raft::Raft& raft = environment_.groups.replica(kFirstDataGroup).raft();
+    if (!acl_catch_up_index_ && raft.is_current()) acl_catch_up_index_ = raft.commit_index();
+    knows_all_acl_users_ = acl_catch_up_index_ && raft.last_applied() >= *acl_catch_up_index_;
+    return knows_all_acl_users_;
   }
   // Returns the group's rows in memory. Lookups return kNotInMemory instead of reading the disk.
-  [[nodiscard]] const OrderedMap& cached(GroupId group) const override {
-    return node_.storage.cached(group);
+  [[nodiscard]] const OrderedMap& cached_rows(GroupId group) const override {
+    return environment_.storage.cached(group);
   }
   // Returns the internal id of each database, which is part of its row keys.
-  [[nodiscard]] const DatabaseNumbers& databases(GroupId group) const override {
-    return node_.groups[group].databases();
+  [[nodiscard]] const DatabaseStorageNumbers& database_numbers(GroupId group) const override {
+    return environment_.groups[group].database_numbers();
   }
-  [[nodiscard]] KeyUses* key_uses(GroupId group) override {
-    return &node_.groups[group].key_uses();
+  [[nodiscard]] KeyAccessTimes* key_access_times(GroupId group) override {
+    return &environment_.groups[group].key_access_times();
   }
   // Returns the state machine's time and the leader's time, which a read uses to check key expiry.
-  [[nodiscard]] ReadTimes times(GroupId group, bool read_only) const override {
+  [[nodiscard]] ReadTimes read_times(GroupId group, bool read_only) const override {
     if (group == kSystemGroup) return {};
-    const Shard& data = node_.groups[group];
-    const std::uint64_t state_ms = data.state_time_ms();
+    const Shard& data = environment_.groups[group];
+    const std::uint64_t state_ms = data.last_applied_time_ms();
     if (data.raft().is_leader()) return {state_ms, data.leader_time_ms()};
     const bool stale = read_only && allows_stale_reads();
     return {state_ms, stale ? state_ms : forwarding_.last_leader_time_ms(group)};
   }
   [[nodiscard]] ClusterVersion cluster_version() const override {
-    return node_.cluster.membership().cluster_version();
+    return environment_.cluster.membership().cluster_version();
   }
-  [[nodiscard]] bool all_have_lua() const override {
-    return node_.cluster.membership().all_have_lua();
+  [[nodiscard]] bool all_nodes_have_lua() const override {
+    return environment_.cluster.membership().all_have_lua();
   }
   [[nodiscard]] std::string refusal_text(GroupId group, std::optional<Slot> slot, Refusal refusal,
                                          bool by_tls) const override {
     return refusals::error_text(
-        {node_.cluster, node_.groups.replica(group), node_.config.client.moved,
-         node_.snapshot_exchange.is_restoring(group), node_.lifecycle.failure.has_value()},
+        {environment_.cluster, environment_.groups.replica(group), environment_.config.client.moved,
+         environment_.snapshot_exchange.is_restoring(group),
+         environment_.lifecycle.failure.has_value()},
         slot, refusal, by_tls);
   }
-  void administer(AdminRequest request, std::function<void(CallReply)> done) override {
+  void send_admin_request(AdminRequest request, std::function<void(CallReply)> done) override {
     if (request.action == AdminAction::kSnapshot)
-      return node_.snapshot_exchange.snapshot_all_groups(done);
-    if (request.action == AdminAction::kCompact) return compact(done);
-    node_.cluster.administer(request, std::move(done));
+      return environment_.snapshot_exchange.snapshot_all_groups(done);
+    if (request.action == AdminAction::kCompact) return compact_storage(done);
+    environment_.cluster.route_admin_request(request, std::move(done));
   }
   [[nodiscard]] bool has_sql() const override {
-    const auto& record = node_.cluster.membership().record();
-    return node_.config.sql.enabled ||
+    const auto& record = environment_.cluster.membership().record();
+    return environment_.config.sql.enabled ||
            (record && (record->sql_founder != 0 || record->has_restored_sql));
   }
-  void read_from_disk(GroupId group, DiskRead how,
+  void read_from_disk(GroupId group, DiskReadKind how,
                       std::function<void(const OrderedMap&)> work) override {
-    node_.storage.read_from_disk(group, how, std::move(work));
+    environment_.storage.read_from_disk(group, how, std::move(work));
   }
-  void post(std::function<void()> work) override { node_.post(std::move(work)); }
+  void post(std::function<void()> work) override { environment_.post(std::move(work)); }
   // Returns whether fewer than a majority of the group's voters have free disk space. Returns false
   // on a joining node, which knows no voters yet.
-  [[nodiscard]] bool disk_is_full(GroupId group) const override {
-    const std::vector<NodeId>& voters = placement().has_replica(group)
-                                            ? node_.groups[group].raft().configuration().voters
-                                            : routing().find(group)->replicas;
+  [[nodiscard]] bool is_disk_full(GroupId group) const override {
+    const std::vector<NodeId>& voters =
+        placement().has_replica(group) ? environment_.groups[group].raft().configuration().voters
+                                       : routing().find_group(group)->replicas;
     const auto with_room = std::ranges::count_if(voters, [this](NodeId voter) {
-      return voter == node_.cluster.id() ? !node_.storage.disk_low() : placement().has_room(voter);
+      return voter == environment_.cluster.id() ? !environment_.storage.disk_low()
+                                                : placement().has_disk_space(voter);
     });
     return !voters.empty() &&
            static_cast<std::size_t>(with_room) < raft::majority_of(voters.size());
   }
   // Pauses writes to the group if too many are pending, and returns whether it did. On a leader,
   // the limit is the log's size in memory. On a follower, the limit is on forwarded requests.
-  [[nodiscard]] bool pause_if_full(GroupId group) override {
-    Shard& data = node_.groups[group];
-    if (data.raft().is_leader() || !forwarding_.is_full(group)) return data.pause_if_full();
+  [[nodiscard]] bool pause_if_backlog_full(GroupId group) override {
+    Shard& data = environment_.groups[group];
+    if (data.raft().is_leader() || !forwarding_.should_delay_writes(group))
+      return data.pause_if_log_full();
     paused_groups_.insert(group);
     return true;
   }
   // Returns true while requests should wait for a newly created cluster to raise its cluster
   // version from 1.0 to the newest. The wait has a timeout, because one of the initial members may
   // be down or run an older release.
-  [[nodiscard]] bool pause_for_version() override {
+  [[nodiscard]] bool pause_if_version_pending() override {
     constexpr std::uint64_t kMaxWaitMs = 2000;
     if (!awaits_cluster_version_ || cluster_version() == ClusterVersion::kNewest) return false;
     if (version_wait_deadline_ms_ == 0)
-      version_wait_deadline_ms_ = node_.clock.now_ms() + kMaxWaitMs;
-    return node_.clock.now_ms() < version_wait_deadline_ms_;
+      version_wait_deadline_ms_ = environment_.clock.now_ms() + kMaxWaitMs;
+    return environment_.clock.now_ms() < version_wait_deadline_ms_;
   }
 
  private:
   static constexpr std::size_t kUnlimitedSize = WriteLimits::kUnlimitedSize;
 
-  [[nodiscard]] const Placement& placement() const { return node_.cluster.placement(); }
-  [[nodiscard]] std::unique_ptr<Backups> make_backups() {
-    return std::make_unique<Backups>(Backups::Environment{
-        node_.storage, node_.clock, node_.post,
+  [[nodiscard]] const Placement& placement() const { return environment_.cluster.placement(); }
+  [[nodiscard]] std::unique_ptr<BackupService> make_backups() {
+    return std::make_unique<BackupService>(BackupService::Environment{
+        environment_.storage, environment_.clock, environment_.post,
         [this](GroupId group, Waiter& waiter) { catch_up(group, waiter); },
         [this](GroupId group, Refusal refusal) {
-          const auto slot = !routing().has_one_owner() ? std::nullopt : std::optional<Slot>(0);
+          const auto slot =
+              !routing().is_unsharded_cluster() ? std::nullopt : std::optional<Slot>(0);
           return refusal_text(group, slot, refusal, false);
         },
-        [this] { return node_.cluster.membership().cluster_id(); },
-        [this](GroupId group) { return node_.cluster.placement().remote_leader(group); },
+        [this] { return environment_.cluster.membership().cluster_id(); },
+        [this](GroupId group) { return environment_.cluster.placement().remote_leader(group); },
         [this](NodeId node, const std::string& step, Waiter& waiter) {
-          forwarding_.send_backup_request(node, step, Backups::kMaxIdleMs, waiter);
+          forwarding_.send_backup_request(node, step, BackupService::kMaxIdleMs, waiter);
         },
-        node_.cluster.routing(), &coordinator_});
+        environment_.cluster.routing(), &coordinator_});
   }
   // Releases unused snapshots, compacts this node's storage, and passes the result to `done`.
-  void compact(const std::function<void(CallReply)>& done) {
-    node_.snapshot_exchange.release_unused_snapshots();
-    node_.storage.compact([this, done](const Result<void>& result) {
+  void compact_storage(const std::function<void(CallReply)>& done) {
+    environment_.snapshot_exchange.release_unused_snapshots();
+    environment_.storage.compact([this, done](const Result<void>& result) {
       CallReply reply{CallStatus::kAccepted};
       if (!result)
         reply = {CallStatus::kRefused, "the compaction is incomplete: " + result.error().text};
-      node_.post([done, reply] { done(reply); });
+      environment_.post([done, reply] { done(reply); });
     });
   }
 
-  // What await_change() watches: the routing epoch, the version of the group's locks and key
+  // What run_on_shard_change() watches: the routing epoch, the version of the group's locks and key
   // ownership, the group's leader, and whether requests wait for an election.
   using WatchedState = std::tuple<std::uint64_t, std::uint64_t, NodeId, bool>;
   // A callback that waits until the state of `group` differs from `watched_state`.
@@ -356,89 +370,93 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   };
   // Returns the group's routing, lock and leader state. Waiting requests watch it for changes.
   [[nodiscard]] WatchedState watched_state_of(GroupId group) const {
-    return {routing().routing_epoch(), guard(group).current()->version, placement().leader(group),
-            awaits_leader(group)};
+    return {routing().routing_epoch(), access_state(group).current()->version,
+            placement().leader(group), awaits_leader(group)};
   }
 
   // ---- Forwarding::Host
   Forwarding::SendResult send_forwarded(NodeId to, Forwarded forwarded) override {
-    if (node_.cluster.network() == nullptr || !node_.cluster.membership().peer(to))
-      return Forwarding::SendResult::kNo;
-    return to_send_result(node_.cluster.network()->forward(to, std::move(forwarded)));
+    if (environment_.cluster.network() == nullptr ||
+        !environment_.cluster.membership().peer_hello(to))
+      return Forwarding::SendResult::kNotSent;
+    return to_send_result(environment_.cluster.network()->send_forwarded(to, std::move(forwarded)));
   }
   // Decodes and proposes a write that another node has forwarded.
   Index propose_forwarded(GroupId group, const std::string& bytes, Waiter& waiter) override {
     Result<Operation> operation = codec::decode_operation(bytes);
     // Sizes are not checked here: the node that forwarded the operation has applied its own limits.
     const kv::Limits limits{kUnlimitedSize, kUnlimitedSize, kUnlimitedSize, kUnlimitedSize,
-                            routing().databases()};
-    const bool is_served = operation && (!has_scripts(operation->type) || all_have_lua()) &&
+                            routing().database_count()};
+    const bool is_served = operation && (!has_scripts(operation->type) || all_nodes_have_lua()) &&
                            kv::is_proposable(*operation, limits);
     if (!is_served) {
-      waiter.failed(Refusal::kNotLeader);
+      waiter.on_failed(Refusal::kNotLeader);
       return {};
     }
-    return append(group, *std::move(operation), waiter);
+    return propose_locally(group, *std::move(operation), waiter);
   }
   [[nodiscard]] std::uint64_t leader_time_ms(GroupId group) const override {
-    return times(group, false).latest_ms();
+    return read_times(group, false).latest_ms();
   }
-  [[nodiscard]] bool serves_forwarded() const override { return node_.lifecycle.is_serving(); }
+  [[nodiscard]] bool accepts_forwarded_requests() const override {
+    return environment_.lifecycle.is_serving();
+  }
   [[nodiscard]] std::optional<Leadership> remote_leader(GroupId group) const override {
     return placement().remote_leader(group);
   }
   Forwarding::SendResult send_rpc(NodeId to, EncodedMessage&& message) override {
-    return to_send_result(node_.cluster.send(to, std::move(message)));
+    return to_send_result(environment_.cluster.send(to, std::move(message)));
   }
   // Answers a backup request or a remote read from another node.
   void serve_rpc(MessageKind kind, GroupId group, const std::string& body,
                  Waiter& waiter) override {
-    if (kind == MessageKind::kBackupRequest) return backups_->answer(body, waiter);
-    remote_reader_ != nullptr ? remote_reader_->answer(group, body, waiter)
-                              : waiter.failed(Refusal::kNotLeader);
+    if (kind == MessageKind::kBackupRequest) return backups_->handle_peer_request(body, waiter);
+    remote_reader_ != nullptr ? remote_reader_->execute_read(group, body, waiter)
+                              : waiter.on_failed(Refusal::kNotLeader);
   }
   [[nodiscard]] bool has_room_for_reply(NodeId to) const override {
-    return node_.cluster.network()->queued_bytes(to, MessageKind::kRemoteReply) < 8 << 20;
+    return environment_.cluster.network()->queued_bytes(to, MessageKind::kRemoteReply) < 8 << 20;
   }
 
   [[nodiscard]] static Forwarding::SendResult to_send_result(PeerLink::PushResult pushed) {
-    if (pushed == PeerLink::PushResult::kQueued) return Forwarding::SendResult::kYes;
+    if (pushed == PeerLink::PushResult::kQueued) return Forwarding::SendResult::kQueued;
     return pushed == PeerLink::PushResult::kTooLarge ? Forwarding::SendResult::kTooLarge
-                                                     : Forwarding::SendResult::kNo;
+                                                     : Forwarding::SendResult::kNotSent;
   }
   // Adds this node's write limits and, for scripts, the disk state to `operation`, and proposes it.
-  Index append(GroupId group, Operation&& operation, Waiter& waiter) {
-    node_.limits.stamp(operation);
+  Index propose_locally(GroupId group, Operation&& operation, Waiter& waiter) {
+    environment_.limits.attach_resource_limits(operation);
     if (has_scripts(operation.type))
       operation.disk_state =
           operation.type == OperationType::kOutboxScripts ? DiskState::kHasRoom : disk_state(group);
-    return node_.groups[group].propose(std::move(operation), waiter);
+    return environment_.groups[group].propose(std::move(operation), waiter);
   }
   // Returns how full the disks are. The result is stored in a script's log entry. With kLow,
   // scripts that drain a queue may still run. kLow becomes kFull when less than half of
   // limits.min_free_disk_mb is free; that threshold is checked only on this node's disk.
   [[nodiscard]] DiskState disk_state(GroupId group) const {
-    if (cluster_version() < ClusterVersion::k1_1 || !disk_is_full(group))
+    if (cluster_version() < ClusterVersion::k1_1 || !is_disk_full(group))
       return DiskState::kHasRoom;
-    const std::uint64_t free_mb = node_.storage.stats().free_disk_bytes >> 20;
-    const std::uint64_t reserve_mb = node_.config.limits.min_free_disk_mb;
+    const std::uint64_t free_mb = environment_.storage.stats().free_disk_bytes >> 20;
+    const std::uint64_t reserve_mb = environment_.config.limits.min_free_disk_mb;
     return free_mb >= reserve_mb / 2 && free_mb < 2 * reserve_mb ? DiskState::kLow
                                                                  : DiskState::kFull;
   }
   [[nodiscard]] bool allows_stale_reads() const {
-    return node_.config.client.follower_reads == Config::FollowerReads::kStale;
+    return environment_.config.client.follower_reads == Config::FollowerReads::kStale;
   }
   // Returns whether this follower may serve a read from its own data under follower_reads =
   // "stale". The data must include `after`, the last write of the same connection.
-  [[nodiscard]] bool may_serve_stale_read(GroupId group, WriteMark after) const {
+  [[nodiscard]] bool can_serve_stale_read(GroupId group, WriteTicket after) const {
     if (!allows_stale_reads()) return false;
     // Refuse if this replica has not applied the latest move of keys between shards, because it may
     // lack writes to the moved keys.
-    if (guard(group).current()->ownership->changed_in < routing().find(group)->changed_in)
+    if (access_state(group).current()->ownership->changed_in <
+        routing().find_group(group)->changed_in)
       return false;
-    const raft::Raft& raft = node_.groups.replica(group).raft();
-    const bool has_state = !node_.lifecycle.failure && !node_.cluster.is_joining() &&
-                           !node_.snapshot_exchange.is_restoring(group) &&
+    const raft::Raft& raft = environment_.groups.replica(group).raft();
+    const bool has_state = !environment_.lifecycle.failure && !environment_.cluster.is_joining() &&
+                           !environment_.snapshot_exchange.is_restoring(group) &&
                            placement().has_replica(group);
     const bool forwarded = after.forwarded_id != 0;
     const Index written =
@@ -447,13 +465,13 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
            !(forwarded && forwarding_.has_write_in_flight(after.forwarded_id));
   }
   [[nodiscard]] bool forwards(const Waiter& waiter) const {
-    return waiter.is_forwarded() || forwards(waiter.follows_moved());
+    return waiter.must_be_forwarded() || forwards_to_leader(waiter.follows_redirects());
   }
   // Returns whether this node can forward requests to the group's leader: another node is known to
   // lead, and this node has had no fatal error.
-  [[nodiscard]] bool may_forward(GroupId group) const {
-    return !node_.groups[group].raft().is_leader() && placement().leader(group) != NodeId{} &&
-           !node_.lifecycle.failure;
+  [[nodiscard]] bool can_forward_to_leader(GroupId group) const {
+    return !environment_.groups[group].raft().is_leader() &&
+           placement().leader(group) != NodeId{} && !environment_.lifecycle.failure;
   }
   // Returns the reason for refusing a request to a group that has no replica on this node.
   [[nodiscard]] Refusal refusal_without_replica(GroupId group) const {
@@ -461,27 +479,28 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
                                                           : Refusal::kNotLeader;
   }
 
-  const Environment node_;
-  Coordinator coordinator_;
+  const Environment environment_;
+  TransactionCoordinator coordinator_;
   Forwarding forwarding_;
   // Tracks the groups that are about to get a leader, so that requests can wait instead of failing.
-  Elections elections_{node_.config, node_.clock, node_.cluster};
-  std::unique_ptr<Backups> backups_ = make_backups();
-  // The pending calls of await_change().
+  PendingElections elections_{environment_.config, environment_.clock, environment_.cluster};
+  std::unique_ptr<BackupService> backups_ = make_backups();
+  // The pending calls of run_on_shard_change().
   std::vector<ChangeWaiter> change_waiters_;
   std::uint64_t read_count_ = 0;
-  std::vector<GroupInfo> previous_shards_;  // the shards at the last call of on_map_changed()
+  std::vector<GroupInfo> previous_shards_;  // the shards at the last call of on_shard_map_changed()
   KeyUnits former_slots_;  // slots that have recently moved away from this node's shards
   std::uint64_t former_slots_expiry_ms_ = 0;
   RemoteReader* remote_reader_ = nullptr;
   // Whether this node has applied enough of the log to know all ACL users.
-  bool knows_all_users_ = false;
+  bool knows_all_acl_users_ = false;
   // Whether requests may have to wait for a new cluster to raise its version; see
-  // pause_for_version().
+  // pause_if_version_pending().
   bool awaits_cluster_version_ = false;
-  std::uint64_t version_wait_deadline_ms_ = 0;  // deadline of pause_for_version(); 0: not set yet
-  std::optional<Index> all_users_known_index_;  // applying up to this index loads all ACL users
-  std::set<GroupId> paused_groups_;             // groups with too many forwarded writes in flight
+  std::uint64_t version_wait_deadline_ms_ =
+      0;  // deadline of pause_if_version_pending(); 0: not set yet
+  std::optional<Index> acl_catch_up_index_;  // applying up to this index loads all ACL users
+  std::set<GroupId> paused_groups_;          // groups with too many forwarded writes in flight
 };
 
 }  // namespace seshat

@@ -51,7 +51,7 @@ namespace seshat {
 
 // Manages this node's cluster membership: joining, peer handshakes and the system Raft group.
 class ClusterMember final : public Group,
-                            public Publishing::Host,
+                            public PubSubRelay::Host,
                             private ClusterChanges::OtherNodes {
  public:
   struct Environment {
@@ -81,11 +81,11 @@ class ClusterMember final : public Group,
   // Call it before opening the peer port, because handshakes depend on the result.
   [[nodiscard]] Result<void> resolve_origin();
   // Sets the peer network, which is null if the node has no peer port.
-  void connect(Network* network) { network_ = network; }
+  void set_network(Network* network) { network_ = network; }
   [[nodiscard]] Network* network() const { return network_; }
   void start(StartOptions options) override;
   // Registers the local replica of a group. Call it for each group that has started.
-  void add(Replica& replica);
+  void add_replica(Replica& replica);
   // Opens and starts the groups in the current shard map. Blocks on the disk.
   [[nodiscard]] Result<void> open_groups();
   // Returns an error if this node has peers but no peer port.
@@ -95,34 +95,34 @@ class ClusterMember final : public Group,
 
   // ---- the event loop
   void tick() override;
-  [[nodiscard]] StateMachine& machine() override { return state_machine_; }
+  [[nodiscard]] StateMachine& state_machine() override { return state_machine_; }
   // Reloads the cluster's records after the system group's state has changed.
-  void state_changed() override { read_membership_and_shard_map(); }
+  void on_state_changed() override { read_membership_and_shard_map(); }
   // Adds the system group's hashes of recent writes to `status`.
-  void add_to(GroupStatus& status) const override {
-    status.digests = state_machine_.digests().read();
+  void fill_status(GroupStatus& status) const override {
+    status.digests = state_machine_.digests().recent_digests();
   }
   // Updates this node's handshake message (Hello), and recomputes in which groups it may vote.
   void refresh_hello_and_voting();
   // Logs which members have lost Raft log entries.
-  void log_lost_entries() { lost_entries_logger_.log(replicas_); }
+  void log_lost_entries() { lost_entries_logger_.log_changes(replicas_); }
 
   // Accepts or refuses a peer's handshake, and passes the reply to `answer`.
   void answer_hello(const Hello& hello, const std::function<void(HelloReply)>& answer);
   // Handles a peer's acceptance of this node's handshake. Disconnects the peer if this node must
   // refuse it.
-  void peer_up(NodeId peer, const Hello& hello);
+  void on_peer_up(NodeId peer, const Hello& hello);
   // Handles a peer's refusal of this node's handshake.
-  void peer_refused(NodeId peer, const HelloReply& refusal);
+  void on_peer_refused(NodeId peer, const HelloReply& refusal);
   // Handles a join or admin request from another node.
-  void handle(const CallRequest& request, std::function<void(CallReply)> answer);
+  void handle_rpc(const CallRequest& request, std::function<void(CallReply)> answer);
   void on_peer_status(NodeId peer, NodeStatus status) {
-    placement_.heard(peer, status);
-    peer_statuses_.heard(peer, std::move(status), environment_.clock.now_ms());
+    placement_.on_peer_status(peer, status);
+    peer_statuses_.on_peer_status(peer, std::move(status), environment_.clock.now_ms());
   }
   // Handles an operator's request, such as removing a node, and passes the reply to `done`.
-  void administer(const AdminRequest& request, std::function<void(CallReply)> done) {
-    cluster_changes_->administer(request, std::move(done));
+  void route_admin_request(const AdminRequest& request, std::function<void(CallReply)> done) {
+    cluster_changes_->route_admin_request(request, std::move(done));
   }
 
   // ---- state
@@ -133,13 +133,13 @@ class ClusterMember final : public Group,
     return network_ != nullptr && network_->is_connected(node);
   }
   [[nodiscard]] std::ptrdiff_t connected_peer_count() const {
-    const auto& dialed = peer_statuses_.dialed();
+    const auto& dialed = peer_statuses_.dialed_addrs();
     return std::count_if(dialed.begin(), dialed.end(),
                          [&](const auto& peer) { return is_connected(peer.first); });
   }
   // Returns whether `node` is this node, or is connected and has reported its status recently.
   // After a network failure, a connection takes seconds to break, but status reports stop at once.
-  [[nodiscard]] bool reaches(NodeId node) const {
+  [[nodiscard]] bool can_reach(NodeId node) const {
     if (node == id()) return true;
     const PeerStatuses::StatusReport* report = peer_statuses_.last_status_report(node);
     const std::uint64_t now_ms = environment_.clock.now_ms();
@@ -148,26 +148,26 @@ class ClusterMember final : public Group,
   }
   // Returns whether `node` is known to have lost log entries that it had acknowledged in this
   // group, and has not caught up yet.
-  [[nodiscard]] bool has_forgotten(NodeId node, const Replica& replica) const;
+  [[nodiscard]] bool has_lost_entries(NodeId node, const Replica& replica) const;
   // Returns whether this node can reach a majority of the group's voters. Voters that have lost
   // acknowledged entries do not count.
-  [[nodiscard]] bool reaches_majority(const Replica& replica) const;
+  [[nodiscard]] bool can_reach_majority(const Replica& replica) const;
   // Returns whether this node's connections show reliably which nodes are alive. Returns false just
   // after startup, and once this node is leaving the cluster, because peers then disconnect it.
   [[nodiscard]] bool knows_peer_liveness() const {
     constexpr std::uint64_t kConnectGraceMs = 2'000;
-    const MemberState state = membership_.state(id()).value_or(MemberState::kActive);
+    const MemberState state = membership_.member_state(id()).value_or(MemberState::kActive);
     if (was_removed_ || state == MemberState::kLeaving || state == MemberState::kRemoved)
       return false;
     return has_reached_majority_ ||
            (first_tick_ms_ && environment_.clock.now_ms() >= *first_tick_ms_ + kConnectGraceMs);
   }
-  [[nodiscard]] bool is_joining() const { return joining_ != nullptr; }
+  [[nodiscard]] bool is_joining() const { return join_attempt_ != nullptr; }
   // Returns this node's attempt to join a cluster, or null if it is not joining.
-  [[nodiscard]] const Joining* joining() const { return joining_.get(); }
+  [[nodiscard]] const ClusterJoiner* join_attempt() const { return join_attempt_.get(); }
   // Returns whether a background read of the system group's records, such as the shard map, is
   // running.
-  [[nodiscard]] bool is_reading_records() const { return is_reading_records_; }
+  [[nodiscard]] bool is_reading_metadata() const { return is_reading_metadata_; }
   // Returns whether this node was removed from its cluster and can stop.
   [[nodiscard]] bool was_removed() const { return was_removed_; }
   // Returns whether this node may vote in the system group.
@@ -175,24 +175,24 @@ class ClusterMember final : public Group,
   // Returns the address to dial for `member`. cluster.dial overrides the advertised address.
   [[nodiscard]] std::string dial_addr(NodeId member) const {
     const auto override_addr = dial_overrides_.find(member.value);
-    return override_addr == dial_overrides_.end() ? membership_.addr(member)
+    return override_addr == dial_overrides_.end() ? membership_.peer_addr(member)
                                                   : override_addr->second;
   }
-  void set_dial(const config::DialOverrides& dial) {
+  void set_dial_overrides(const config::DialOverrides& dial) {
     dial_overrides_ = dial;
     refresh_peers();
   }
   // Returns the address to dial for each other member.
-  [[nodiscard]] std::map<NodeId, std::string> dialed() const;
+  [[nodiscard]] std::map<NodeId, std::string> peer_dial_addrs() const;
   [[nodiscard]] const std::map<NodeId, std::string>& other_nodes() const override {
-    return peer_statuses_.dialed();
+    return peer_statuses_.dialed_addrs();
   }
   void send_published(NodeId to, Published published) override {
-    if (network_ != nullptr) network_->publish(to, std::move(published));
+    if (network_ != nullptr) network_->send_published(to, std::move(published));
   }
   PeerLink::PushResult send(NodeId to, EncodedMessage message) {
     return network_ != nullptr ? network_->send_encoded(to, std::move(message))
-                               : PeerLink::PushResult::kLost;
+                               : PeerLink::PushResult::kDropped;
   }
 
   // Returns the routing table of the newest shard map that this node knows.
@@ -217,7 +217,7 @@ class ClusterMember final : public Group,
     RaftHistory raft_history;
     std::uint64_t membership_version = 0;
     bool knows_cluster = false;
-    bool knows_map = false;
+    bool knows_shard_map = false;
     friend bool operator==(const HelloState&, const HelloState&) = default;
   };
 
@@ -254,7 +254,7 @@ class ClusterMember final : public Group,
   // Returns this node's handshake message for its peers.
   [[nodiscard]] Hello own_hello() const {
     const RaftHistory now = raft_history();
-    return membership_.hello(now.log_is_empty, now.voted_for_another);
+    return membership_.make_hello(now.log_is_empty, now.voted_for_another);
   }
   // Returns the groups in `map`, without the SQL group if SQL is disabled. Any thread may call it.
   [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& map) const {
@@ -266,7 +266,7 @@ class ClusterMember final : public Group,
   }
   // Switches to a new shard map and opens its groups. Ignores maps older than the current one,
   // which a newly joined node sees while it replays the log.
-  [[nodiscard]] Result<void> adopt_map(const ShardMap& map) {
+  [[nodiscard]] Result<void> adopt_shard_map(const ShardMap& map) {
     if (map.epoch < routing_.map().epoch) return {};
     const RoutingTable before = std::exchange(routing_, RoutingTable(map));
     Result<void> opened = open_groups();
@@ -278,14 +278,14 @@ class ClusterMember final : public Group,
   void read_membership_and_shard_map();
   // Adopts the membership and the shard map that read_membership_and_shard_map() has read. A read error stops the
   // node.
-  void set_records(const Result<std::optional<ClusterMembership>>& membership,
-                   const Result<std::optional<ShardMap>>& shard_map);
+  void on_metadata_read(const Result<std::optional<ClusterMembership>>& membership,
+                        const Result<std::optional<ShardMap>>& shard_map);
   // Disconnects peers that were accepted earlier, but that the new membership record refuses.
   void disconnect_refused_peers() {
-    for (const auto& [peer, addr] : peer_statuses_.dialed()) {
-      const auto seen = membership_.peer(peer);
+    for (const auto& [peer, addr] : peer_statuses_.dialed_addrs()) {
+      const auto seen = membership_.peer_hello(peer);
       if (!seen) continue;
-      if (const auto problem = membership_.why_refused(*seen)) {
+      if (const auto problem = membership_.why_peer_is_refused(*seen)) {
         membership_.forget_peer(peer);
         network_->disconnect(peer, *problem);
       }
@@ -294,7 +294,8 @@ class ClusterMember final : public Group,
   // Recomputes which peers to connect to, and tells the network if they have changed.
   void refresh_peers() {
     if (network_ == nullptr) return;
-    if (peer_statuses_.set(dialed())) network_->set_peers(peer_statuses_.dialed());
+    if (peer_statuses_.set_dialed_addrs(peer_dial_addrs()))
+      network_->set_peers(peer_statuses_.dialed_addrs());
   }
   // Forgets the handshakes of peers that are neither connected nor sending status reports. Does
   // nothing once this node has stored data.
@@ -306,7 +307,7 @@ class ClusterMember final : public Group,
       return is_connected(peer) || (report != nullptr && report->at_ms > since_ms);
     });
   }
-  void log_refusal(const Hello& peer, const std::string& problem) {
+  void log_refused_peer(const Hello& peer, const std::string& problem) {
     if (membership_.has_just_joined(peer)) {
       return logger_.debug("a peer is not in the list of members yet", {{"peer", peer.node_id}});
     }
@@ -318,27 +319,28 @@ class ClusterMember final : public Group,
   }
   void check_join_addr();
   // Creates a new cluster with the members in `origin`, and stops trying to join one.
-  void become_founder(const Origin& origin);
+  void bootstrap_cluster(const Origin& origin);
   // Removes a member that has lost its disk, so that it can join again.
   void replace_member(NodeId node, const std::function<void(CallReply)>& answer);
   void continue_joining() {
-    if (!joining_) return;
-    joining_->tick(environment_.clock.now_ms(), own_hello());
-    if (joining_->failure()) return environment_.fail(*joining_->failure(), kJoinFailedMessage);
-    if (const AutoFounding* founding = joining_->founding();
+    if (!join_attempt_) return;
+    join_attempt_->tick(environment_.clock.now_ms(), own_hello());
+    if (join_attempt_->fatal_error())
+      return environment_.fail(*join_attempt_->fatal_error(), kJoinFailedMessage);
+    if (const AutoFounding* founding = join_attempt_->auto_founding();
         founding != nullptr && founding->origin())
-      return become_founder(*founding->origin());
-    if (!joining_->membership()) return;
-    if (Result<void> opened = adopt_map(joining_->map()); !opened)
+      return bootstrap_cluster(*founding->origin());
+    if (!join_attempt_->membership()) return;
+    if (Result<void> opened = adopt_shard_map(join_attempt_->shard_map()); !opened)
       return environment_.fail(opened.error().text, kJoinFailedMessage);
-    membership_.on_join_accepted(*joining_->membership());
+    membership_.on_join_accepted(*join_attempt_->membership());
     environment_.storage.set_cluster_id(membership_.cluster_id());
     logger_.info("joined the cluster, as a learner until it has caught up",
                  {{"cluster", membership_.cluster_id()}});
     end_joining();
   }
   void end_joining() {
-    joining_.reset();
+    join_attempt_.reset();
     refresh_hello_and_voting();  // update the handshake before dialing the new peers
     refresh_peers();
     for (const auto& [node, answer_hello] : std::exchange(deferred_handshakes_, {})) answer_hello();
@@ -348,27 +350,27 @@ class ClusterMember final : public Group,
   config::DialOverrides dial_overrides_ = environment_.config.cluster.dial;
   Logger logger_;
   Membership membership_;
-  SystemMachine state_machine_;
+  SystemStateMachine state_machine_;
   std::map<GroupId, Replica*> replicas_;  // the local replica of every open group
-  RoutingTable routing_{founding_map(1), false};
+  RoutingTable routing_{initial_shard_map(1), false};
   const std::uint64_t started_ms_ = environment_.clock.now_ms();
   // Time of the first tick. It may be seconds after `started_ms_`, because opening groups is slow.
   std::optional<std::uint64_t> first_tick_ms_;
   std::unique_ptr<ClusterChanges> cluster_changes_;
   Network* network_ = nullptr;
 
-  std::unique_ptr<Joining> joining_;  // null unless this node is joining
+  std::unique_ptr<ClusterJoiner> join_attempt_;  // null unless this node is joining
   std::map<NodeId, std::function<void()>>
       deferred_handshakes_;  // handshakes to answer after joining
 
   std::string new_cluster_id_;  // random id to use if this node creates the cluster
-  std::optional<RecordWriter> record_writer_;
-  bool is_reading_records_ = false;   // the membership and shard map are being read from disk
-  bool must_reread_records_ = false;  // the membership or shard map changed during the read
+  std::optional<ClusterMetadataWriter> metadata_writer_;
+  bool is_reading_metadata_ = false;   // the membership and shard map are being read from disk
+  bool must_reread_metadata_ = false;  // the membership or shard map changed during the read
 
   PeerStatuses peer_statuses_;
   Placement placement_{{membership_, routing_, environment_.clock,
-                        [this](NodeId node) { return reaches(node); },
+                        [this](NodeId node) { return can_reach(node); },
                         [this](NodeId node) { return fresh_status(node); },
                         static_cast<std::uint32_t>(environment_.config.cluster.replication_factor),
                         environment_.config.cluster.replace_after_secs * 1000}};
@@ -389,7 +391,7 @@ class ClusterMember final : public Group,
 
 inline ClusterMember::ClusterMember(Environment environment, const Logger& logger)
     : environment_(std::move(environment)),
-      logger_(logger.of(LogComponent::kCluster)),
+      logger_(logger.for_component(LogComponent::kCluster)),
       membership_({{.cluster_id = environment_.storage.identity().cluster_id,
                     .node_id = NodeId{environment_.config.node.id},
                     .incarnation = environment_.storage.identity().incarnation,
@@ -404,8 +406,8 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
                     .holds_version = !environment_.config.cluster.auto_upgrade},
                    environment_.storage.is_new()},
                   {}),
-      new_cluster_id_(hex_16(environment_.random())) {
-  new_cluster_id_ += hex_16(environment_.random());  // a cluster id has 32 hex digits
+      new_cluster_id_(to_padded_hex(environment_.random())) {
+  new_cluster_id_ += to_padded_hex(environment_.random());  // a cluster id has 32 hex digits
 }
 
 inline Result<raft::Restored> ClusterMember::restore() {
@@ -416,9 +418,9 @@ inline Result<raft::Restored> ClusterMember::restore() {
   if (environment_.config.node.has_guessed_addr) membership_.keep_qualified_addr();
   const NodeIdentity& identity = environment_.storage.identity();
   if (state_machine_.restored_shard_map())
-    placement_.set_map(with_missing_groups(*state_machine_.restored_shard_map()));
-  if (placement_.map() || !identity.origin.joins())
-    routing_ = RoutingTable(placement_.map().value_or(founding_map(identity.shards)));
+    placement_.set_shard_map(upgrade_legacy_shard_map(*state_machine_.restored_shard_map()));
+  if (placement_.shard_map() || !identity.origin.has_join_address())
+    routing_ = RoutingTable(placement_.shard_map().value_or(initial_shard_map(identity.shards)));
   return restored;
 }
 
@@ -431,9 +433,9 @@ inline Result<void> ClusterMember::resolve_origin() {
                  ": to return, start with an empty data directory (node.data_dir) and join again "
                  "(seshat join)"};
   }
-  const StoredFoundingState past{identity.origin, identity.cluster_id, membership_.record(),
-                                 storage.is_new(),
-                                 routing_.is_known() ? founding_shards(routing_.map()) : 0};
+  const StoredFoundingState past{
+      identity.origin, identity.cluster_id, membership_.record(), storage.is_new(),
+      routing_.has_shard_map() ? initial_shard_count(routing_.map()) : 0};
   const Result<ResolvedOrigin> resolved =
       seshat::resolve_origin(past, founding_settings(environment_.config));
   if (!resolved) return resolved.error();
@@ -442,9 +444,10 @@ inline Result<void> ClusterMember::resolve_origin() {
   membership_.set_founders(resolved->origin.founders, resolved->origin.incarnations);
   // Determine whether the node began as a cluster of one. Use its recorded origin, because its
   // settings may have changed since the first start.
-  const bool was_alone = !resolved->origin.joins() && resolved->origin.founders.size() == 1;
-  storage.set_ends_on_damage(membership_.record() ? membership_.roles().voters.size() > 1
-                                                  : !was_alone);
+  const bool was_alone =
+      !resolved->origin.has_join_address() && resolved->origin.founders.size() == 1;
+  storage.set_ends_on_damage(
+      membership_.record() ? membership_.desired_configuration().voters.size() > 1 : !was_alone);
   return {};
 }
 
@@ -454,25 +457,25 @@ inline void ClusterMember::start(StartOptions options) {
   cluster_changes_ = std::make_unique<ClusterChanges>(
       ClusterChanges::Options{.auto_promote = environment_.config.cluster.auto_promote},
       membership_, replicas_, environment_.clock, other_nodes, &placement_);
-  record_writer_.emplace(
-      RecordWriter::Environment{environment_.config, environment_.clock, membership_, placement_,
-                                other_nodes, *cluster_changes_, *replica_,
-                                [this](NodeId node) { return reaches(node); }, new_cluster_id_});
-  peer_statuses_.set(dialed());
+  metadata_writer_.emplace(ClusterMetadataWriter::Environment{
+      environment_.config, environment_.clock, membership_, placement_, other_nodes,
+      *cluster_changes_, *replica_, [this](NodeId node) { return can_reach(node); },
+      new_cluster_id_});
+  peer_statuses_.set_dialed_addrs(peer_dial_addrs());
 }
 
-inline void ClusterMember::add(Replica& replica) {
+inline void ClusterMember::add_replica(Replica& replica) {
   replicas_[replica.group()] = &replica;
-  if (replica.kind() == GroupKind::kSql) record_writer_->set_sql(replica);
-  cluster_changes_->add(replica);
-  placement_.add(replica);
+  if (replica.kind() == GroupKind::kSql) metadata_writer_->set_sql_replica(replica);
+  cluster_changes_->add_replica(replica);
+  placement_.add_replica(replica);
 }
 
 inline Result<void> ClusterMember::open_groups() {
   const std::vector<GroupInfo> groups = enabled_groups(routing_.map());
   if (Result<void> opened = environment_.storage.open_groups(groups); !opened) return opened;
   if (Result<void> started = environment_.start_groups(groups); !started) return started;
-  if (routing_.is_known()) membership_.set_map(routing_.map());
+  if (routing_.has_shard_map()) membership_.apply_shard_map(routing_.map());
   refresh_hello_and_voting();  // decide whether to vote before any Raft message arrives
   return {};
 }
@@ -481,19 +484,19 @@ inline Result<void> ClusterMember::open_groups() {
 inline Result<void> ClusterMember::check_peer_port() const {
   if (network_ != nullptr) return {};
   std::set<NodeId> others;
-  for (const auto& [member, addr] : membership_.members()) others.insert(member);
+  for (const auto& [member, addr] : membership_.member_addrs()) others.insert(member);
   for (const auto& [group, replica] : replicas_) {
     const raft::Configuration& configuration = replica->raft().configuration();
     others.insert(configuration.voters.begin(), configuration.voters.end());
     others.insert(configuration.learners.begin(), configuration.learners.end());
   }
   others.erase(id());
-  if (others.empty() && !environment_.storage.identity().origin.joins()) return {};
+  if (others.empty() && !environment_.storage.identity().origin.has_join_address()) return {};
   std::string peer_list;
   for (const NodeId other : others) {
     peer_list += (peer_list.empty() ? " with node " : ", ") + std::to_string(other.value);
   }
-  const std::string addr = membership_.addr(id());
+  const std::string addr = membership_.peer_addr(id());
   return Error{"this node is in a cluster" + peer_list + ", but has no port for other nodes: set " +
                "node.internal_addr (--internal-addr)" +
                (addr.empty() ? "" : "; the other nodes connect to " + addr) +
@@ -505,38 +508,40 @@ inline void ClusterMember::join() {
   if (network_ == nullptr) return;
   if (membership_.record()) return check_join_addr();
   const Origin& origin = environment_.storage.identity().origin;
-  if (!origin.joins()) return;
-  const Joining::SendRpc send_rpc = [this](const std::string& addr, const CallRequest& request,
-                                           std::function<void(Result<CallReply>)> answer) {
+  if (!origin.has_join_address()) return;
+  const ClusterJoiner::SendRpc send_rpc = [this](const std::string& addr,
+                                                 const CallRequest& request,
+                                                 std::function<void(Result<CallReply>)> answer) {
     network_->call(addr, request, kCallTimeoutMs,
                    [this, answer = std::move(answer)](Result<CallReply> reply) {
                      environment_.post([this, answer, reply = std::move(reply)] {
-                       // set_records() may have ended the join while this RPC was in flight.
-                       if (joining_) answer(reply);
+                       // on_metadata_read() may have ended the join while this RPC was in flight.
+                       if (join_attempt_) answer(reply);
                      });
                    });
   };
   const FoundingSettings settings = founding_settings(environment_.config);
   if (!settings.auto_join) {
-    joining_ = std::make_unique<Joining>(origin.join_addr, send_rpc);
+    join_attempt_ = std::make_unique<ClusterJoiner>(origin.join_addr, send_rpc);
     return logger_.info("joining the cluster", {{"at", origin.join_addr}});
   }
-  joining_ =
-      std::make_unique<Joining>(AutoFounding(settings, environment_.storage.identity()), send_rpc);
+  join_attempt_ = std::make_unique<ClusterJoiner>(
+      AutoFounding(settings, environment_.storage.identity()), send_rpc);
   for (const auto& [founder, addr] : settings.initial_members) {
     if (founder != id())
-      joining_->add_address(dial_overrides_.contains(founder.value) ? dial_addr(founder) : addr);
+      join_attempt_->add_address(dial_overrides_.contains(founder.value) ? dial_addr(founder)
+                                                                         : addr);
   }
 }
 
-inline void ClusterMember::become_founder(const Origin& origin) {
+inline void ClusterMember::bootstrap_cluster(const Origin& origin) {
   const auto shards = static_cast<std::uint32_t>(environment_.config.cluster.shards);
   environment_.storage.set_founded(origin, shards);
   membership_.set_founders(origin.founders, origin.incarnations);
   std::vector<NodeId> voters;
   for (const auto& [founder, addr] : origin.founders) voters.push_back(founder);
   for (const auto& [group, replica] : replicas_) replica->bootstrap(voters);
-  if (Result<void> opened = adopt_map(founding_map(shards)); !opened)
+  if (Result<void> opened = adopt_shard_map(initial_shard_map(shards)); !opened)
     return environment_.fail(opened.error().text, kJoinFailedMessage);
   logger_.info("founds a new cluster, because all of cluster.initial_members were empty");
   end_joining();
@@ -548,7 +553,9 @@ inline void ClusterMember::become_founder(const Origin& origin) {
 inline void ClusterMember::check_join_addr() {
   const Config& config = environment_.config;
   const bool was_recovered = !membership_.record()->recovered_from.empty();
-  if (!config.joins() || (was_recovered && !environment_.storage.identity().origin.joins())) return;
+  if (!config.has_join_address() ||
+      (was_recovered && !environment_.storage.identity().origin.has_join_address()))
+    return;
   network_->call(config.cluster.join_addr, {id(), membership_.cluster_id(), {}, {}}, kCallTimeoutMs,
                  [this](Result<CallReply> reply) {
                    if (!reply || reply->status != CallStatus::kWrongCluster) return;
@@ -570,10 +577,10 @@ inline void ClusterMember::tick() {
   continue_joining();
   // Propose no cluster changes while a newer membership or shard map is being read from disk. A
   // change based on the old record could overwrite the new one.
-  if (!is_reading_records_) cluster_changes_->tick();
-  if (raft().is_leader() && !is_reading_records_ && !is_stopping_)
-    record_writer_->propose_next_change();
-  record_writer_->bootstrap_sql();
+  if (!is_reading_metadata_) cluster_changes_->tick();
+  if (raft().is_leader() && !is_reading_metadata_ && !is_stopping_)
+    metadata_writer_->propose_next_change();
+  metadata_writer_->maybe_bootstrap_sql_group();
   recover_shards();
   const std::uint64_t now_ms = environment_.clock.now_ms();
   if (network_ == nullptr || now_ms < next_peer_cleanup_ms_) return;
@@ -593,7 +600,7 @@ inline void ClusterMember::recover_shards() {
   for (const GroupId id : shards) {
     const bool is_due =
         environment_.clock.now_ms() >= started_ms_ + kRecoveryDelayMs && placement_.is_placed(id);
-    if (!is_due || !placement_.recover(id)) continue;
+    if (!is_due || !placement_.recover_shard(id)) continue;
     logger_.warn("continues a shard alone; the lost nodes are fenced", {{"group", id}});
   }
 }
@@ -606,18 +613,18 @@ inline void ClusterMember::refresh_hello_and_voting() {
   for (const auto& [group, replica] : replicas_) {
     has_voted_ = has_voted_ || (may_vote_ && replica->raft().voted_for() != NodeId{});
   }
-  has_reached_majority_ = has_reached_majority_ || reaches_majority(*replica_);
+  has_reached_majority_ = has_reached_majority_ || can_reach_majority(*replica_);
   may_vote_ = membership_.may_vote(kSystemGroup, has_voted_);
   const bool in_data_groups = membership_.may_vote(kFirstDataGroup, has_voted_);
   for (const auto& [group, replica] : replicas_) {
     const bool in_group = group == kSystemGroup ? may_vote_ : in_data_groups;
     const bool may_be_fenced = replica->is_placed() && !has_reached_majority_;
-    replica->set_may_vote(in_group && !may_be_fenced && !placement_.is_removed(group));
+    replica->set_may_vote(in_group && !may_be_fenced && !placement_.is_self_removed_from(group));
   }
   if (network_ == nullptr) return;
   const HelloState now{raft_history(),
                        membership_.record() ? membership_.record()->membership_version : 0,
-                       !membership_.cluster_id().empty(), routing_.is_known()};
+                       !membership_.cluster_id().empty(), routing_.has_shard_map()};
   if (now == hello_state_) return;
   hello_state_ = now;
   network_->set_hello(own_hello());
@@ -625,7 +632,7 @@ inline void ClusterMember::refresh_hello_and_voting() {
 
 // Returns whether `node` has lost acknowledged entries of this group. Checks the local Raft state
 // first, because a leader learns of the loss before the next status report from `node` arrives.
-inline bool ClusterMember::has_forgotten(NodeId node, const Replica& replica) const {
+inline bool ClusterMember::has_lost_entries(NodeId node, const Replica& replica) const {
   if (std::ranges::count(replica.raft().members_that_forgot(), node) != 0) return true;
   const PeerStatuses::StatusReport* report = peer_statuses_.last_status_report(node);
   return report != nullptr && std::ranges::any_of(report->status.groups, [&](const auto& status) {
@@ -635,45 +642,45 @@ inline bool ClusterMember::has_forgotten(NodeId node, const Replica& replica) co
 
 // ---- Peers --------------------------------------------------------------------------------------
 
-inline std::map<NodeId, std::string> ClusterMember::dialed() const {
+inline std::map<NodeId, std::string> ClusterMember::peer_dial_addrs() const {
   std::map<NodeId, std::string> dialed;
-  for (const auto& [member, addr] : membership_.members()) {
+  for (const auto& [member, addr] : membership_.member_addrs()) {
     if (member != id() && !addr.empty()) dialed[member] = dial_addr(member);
   }
   return dialed;
 }
 
-inline void ClusterMember::handle(const CallRequest& request,
-                                  std::function<void(CallReply)> answer) {
+inline void ClusterMember::handle_rpc(const CallRequest& request,
+                                      std::function<void(CallReply)> answer) {
   const bool is_automatic = request.join && request.join->is_automatic;
   const std::function<void(CallReply)> send = [this, is_automatic, from = request.from,
                                                answer = std::move(answer)](CallReply reply) {
     if (reply.membership) reply.map = routing_.map();
-    AutoFounding* founding = joining_ ? joining_->founding() : nullptr;
+    AutoFounding* founding = join_attempt_ ? join_attempt_->auto_founding() : nullptr;
     if (is_automatic)
-      reply.founder = founding != nullptr ? founding->report_to(from)
+      reply.founder = founding != nullptr ? founding->make_report_for(from)
                                           : founder_report(environment_.storage.identity());
     answer(std::move(reply));
   };
   const bool has_lost_disk =
       is_automatic && raft().is_leader() &&
-      membership_.answer_join(request.join->hello).status == CallStatus::kDuplicateId &&
-      membership_.addr(request.from) == request.join->hello.addr;
+      membership_.make_join_reply(request.join->hello).status == CallStatus::kDuplicateId &&
+      membership_.peer_addr(request.from) == request.join->hello.addr;
   if (has_lost_disk) return replace_member(request.from, send);
-  cluster_changes_->handle(request, send);
+  cluster_changes_->handle_peer_request(request, send);
 }
 
 // Removes a member that has lost its disk. That node then repeats its join request and is added.
 inline void ClusterMember::replace_member(NodeId node,
                                           const std::function<void(CallReply)>& answer) {
-  const bool is_current = raft().is_current() && !is_reading_records_ &&
+  const bool is_current = raft().is_current() && !is_reading_metadata_ &&
                           raft().last_applied() == raft().log().last_index();
   if (!is_current) return answer({CallStatus::kNotReady, "the leader is busy with another change"});
   const auto connected = [this](NodeId each) { return each == id() || is_connected(each); };
-  if (const auto why = why_not_replace(node, connected, placement_))
+  if (const auto why = why_cannot_replace(node, connected, placement_))
     return answer({CallStatus::kNotReady, *why});
-  cluster_changes_->administer({AdminAction::kLeave, node}, [this, node,
-                                                             answer](const CallReply& reply) {
+  cluster_changes_->route_admin_request({AdminAction::kLeave, node}, [this, node, answer](
+                                                                         const CallReply& reply) {
     if (reply.status == CallStatus::kAccepted)
       logger_.warn("removed a member that has lost its disk; it will join again", {{"peer", node}});
     answer({CallStatus::kNotReady, "it first removes the former node " +
@@ -688,42 +695,42 @@ inline void ClusterMember::answer_hello(const Hello& hello,
   // the peer. After a restart during the join, the id is known, so reply at once. The peers can
   // then complete the join by sending the membership, even if the node at cluster.join_addr is
   // gone.
-  if (joining_ && membership_.cluster_id().empty()) {
+  if (join_attempt_ && membership_.cluster_id().empty()) {
     // Remember this peer as another address to join through. The reply to the join request may be
     // lost, and the node that got the request may have left since.
-    if (hello.to == id()) joining_->add_address(hello.addr);
-    if (hello.to == id() && !hello.cluster_id.empty() && joining_->founding() != nullptr)
-      joining_->founding()->note_cluster_exists();
+    if (hello.to == id()) join_attempt_->add_address(hello.addr);
+    if (hello.to == id() && !hello.cluster_id.empty() && join_attempt_->auto_founding() != nullptr)
+      join_attempt_->auto_founding()->note_cluster_exists();
     deferred_handshakes_[hello.node_id] = [this, hello, answer] { answer_hello(hello, answer); };
     return;
   }
   HelloReply reply;
-  const auto problem = membership_.why_refused(hello);
+  const auto problem = membership_.why_peer_is_refused(hello);
   reply.accepted = !problem.has_value();
   reply.reason = problem.value_or("");
   reply.self = own_hello();
   reply.removed = membership_.was_removed(hello);
-  if (problem) log_refusal(hello, *problem);
-  if (!problem) membership_.note_peer(hello);
+  if (problem) log_refused_peer(hello, *problem);
+  if (!problem) membership_.on_peer_accepted(hello);
   refresh_peers();  // the peer may be a new member that this node does not dial yet
   answer(std::move(reply));
 }
 
-inline void ClusterMember::peer_up(NodeId peer, const Hello& hello) {
+inline void ClusterMember::on_peer_up(NodeId peer, const Hello& hello) {
   // The peer has accepted this node. This node must also accept the peer.
-  if (const auto problem = membership_.why_refused(hello)) {
-    log_refusal(hello, *problem);
+  if (const auto problem = membership_.why_peer_is_refused(hello)) {
+    log_refused_peer(hello, *problem);
     network_->disconnect(peer, *problem);
     return;
   }
-  membership_.note_peer(hello);
-  membership_.note_acceptance(peer);
-  peer_statuses_.accepted(peer);
+  membership_.on_peer_accepted(hello);
+  membership_.on_accepted_by_peer(peer);
+  peer_statuses_.on_handshake_accepted(peer);
   logger_.debug("peer is up", {{"peer", peer}});
 }
 
-inline void ClusterMember::peer_refused(NodeId peer, const HelloReply& refusal) {
-  if (refusal.self.node_id == peer) membership_.note_refusal(refusal.self);
+inline void ClusterMember::on_peer_refused(NodeId peer, const HelloReply& refusal) {
+  if (refusal.self.node_id == peer) membership_.on_refused_by_peer(refusal.self);
   if (refusal.removed && !was_removed_) {
     was_removed_ = true;
     environment_.storage.set_removed();
@@ -731,7 +738,7 @@ inline void ClusterMember::peer_refused(NodeId peer, const HelloReply& refusal) 
         "stopping: this node was removed from its cluster, which no longer needs its data "
         "directory",
         {{"told_by", peer}, {"data_dir", environment_.config.node.data_dir}});
-    cluster_changes_->removed();
+    cluster_changes_->on_self_removed();
   }
   if (!refusal.removed && membership_.is_unaware_of_our_join(refusal.self)) {
     return logger_.debug("a peer does not know yet that this node has joined", {{"peer", peer}});
@@ -745,46 +752,47 @@ inline void ClusterMember::peer_refused(NodeId peer, const HelloReply& refusal) 
 // Reads the membership record and the shard map in the background. Only one read runs at a time,
 // because the results of concurrent reads could arrive in the wrong order.
 inline void ClusterMember::read_membership_and_shard_map() {
-  if (is_reading_records_) {
-    must_reread_records_ = true;
+  if (is_reading_metadata_) {
+    must_reread_metadata_ = true;
     return;
   }
-  is_reading_records_ = true;
+  is_reading_metadata_ = true;
   environment_.storage.read_from_disk(
-      kSystemGroup, DiskRead::kManyLookups, [this](const OrderedMap& map) {
+      kSystemGroup, DiskReadKind::kManyLookups, [this](const OrderedMap& map) {
         Result<std::optional<ShardMap>> shard_map = read_shard_map(map);
         // Open new groups on this thread, so that the event loop does not wait for the disk.
         if (shard_map && *shard_map) {
-          *shard_map = with_missing_groups(**shard_map);
+          *shard_map = upgrade_legacy_shard_map(**shard_map);
           const Result<void> opened = environment_.storage.open_groups(enabled_groups(**shard_map));
           if (!opened) shard_map = opened.error();
         }
         environment_.post([this, membership = read_membership(map), shard_map] {
-          set_records(membership, shard_map);
+          on_metadata_read(membership, shard_map);
         });
       });
 }
 
-inline void ClusterMember::set_records(const Result<std::optional<ClusterMembership>>& membership,
-                                       const Result<std::optional<ShardMap>>& shard_map) {
-  is_reading_records_ = false;
-  if (std::exchange(must_reread_records_, false)) read_membership_and_shard_map();
+inline void ClusterMember::on_metadata_read(
+    const Result<std::optional<ClusterMembership>>& membership,
+    const Result<std::optional<ShardMap>>& shard_map) {
+  is_reading_metadata_ = false;
+  if (std::exchange(must_reread_metadata_, false)) read_membership_and_shard_map();
   if (!membership) return environment_.fail(membership.error().text, kDataUnsafeMessage);
   if (!shard_map) return environment_.fail(shard_map.error().text, kDataUnsafeMessage);
-  if (*shard_map && *shard_map != placement_.map()) {
+  if (*shard_map && *shard_map != placement_.shard_map()) {
     for (const GroupInfo& shard : (*shard_map)->shards) {
-      const GroupInfo* before = routing_.find(shard.id);
+      const GroupInfo* before = routing_.find_group(shard.id);
       if (!shard.is_placed || before == nullptr || !raft().is_leader()) continue;
       if (shard.is_abandoned && !before->is_abandoned)
         logger_.warn("abandons a shard that has neither keys nor a leader", {{"group", shard.id}});
       for (const NodeId node : before->replicas) {
-        if (!reaches(node) && std::ranges::count(shard.replicas, node) == 0)
+        if (!can_reach(node) && std::ranges::count(shard.replicas, node) == 0)
           logger_.info("replaces a dead replica", {{"group", shard.id}, {"peer", node}});
       }
     }
-    if (Result<void> opened = adopt_map(**shard_map); !opened)
+    if (Result<void> opened = adopt_shard_map(**shard_map); !opened)
       return environment_.fail(opened.error().text, kDataUnsafeMessage);
-    placement_.set_map(routing_.map());
+    placement_.set_shard_map(routing_.map());
   }
   if (!*membership) return;
   const ClusterMembership& record = **membership;
@@ -798,21 +806,21 @@ inline void ClusterMember::set_records(const Result<std::optional<ClusterMembers
   if (storage.identity().cluster_id.empty()) storage.set_cluster_id(record.cluster_id);
   membership_.set_record(record);
   refresh_hello_and_voting();  // update the handshake before dialing the new peers
-  storage.set_ends_on_damage(membership_.roles().voters.size() > 1);
-  if (joining_ && membership_.is_listed()) end_joining();
+  storage.set_ends_on_damage(membership_.desired_configuration().voters.size() > 1);
+  if (join_attempt_ && membership_.is_self_listed()) end_joining();
   refresh_peers();
   disconnect_refused_peers();
 }
 
 // Returns whether this node reaches a majority of the group's voters. Always returns false after it
 // has stepped down as leader for lack of a quorum, even if its connections look healthy.
-inline bool ClusterMember::reaches_majority(const Replica& replica) const {
+inline bool ClusterMember::can_reach_majority(const Replica& replica) const {
   const raft::Raft& raft = replica.raft();
   if (raft.lost_quorum()) return false;
   const raft::Configuration& members = raft.configuration();
   for (const std::vector<NodeId>* voters : {&members.voters, &members.outgoing}) {
     const auto reached = std::count_if(voters->begin(), voters->end(), [&](NodeId voter) {
-      return reaches(voter) && !has_forgotten(voter, replica);
+      return can_reach(voter) && !has_lost_entries(voter, replica);
     });
     if (static_cast<std::size_t>(reached) < raft::majority_of(voters->size()) && !voters->empty())
       return false;

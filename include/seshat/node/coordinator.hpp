@@ -58,21 +58,21 @@
 namespace seshat {
 
 // Runs the two-phase commit of operations that span several shards.
-class Coordinator {
+class TransactionCoordinator {
  public:
   // How long a two-phase commit entry is retried, and how long a transaction may stay unfinished.
-  static constexpr std::uint64_t kTimeoutMs = 2'000;
+  static constexpr std::uint64_t kTransactionTimeoutMs = 2'000;
 
   // A local shard replica that has unfinished multi-shard transactions.
   struct LocalShard {
     GroupId id;
-    std::shared_ptr<const Guard> guard;  // the shard's open transactions and their locks
+    std::shared_ptr<const ShardAccessState> guard;  // the shard's open transactions and their locks
     bool is_leader = false;
     bool is_caught_up = false;  // the replica knows a leader and is not far behind it
   };
 
   // Creates a coordinator. `origin` is a random number that makes its transaction ids unique.
-  Coordinator(ReplicatedStore& store, const NodeClock& clock, std::uint64_t origin)
+  TransactionCoordinator(ReplicatedStore& store, const NodeClock& clock, std::uint64_t origin)
       : store_(store), clock_(clock), coordinator_id_(origin) {}
 
   // Makes one attempt to commit a multi-shard operation, and reports the result to `waiter` as
@@ -80,46 +80,48 @@ class Coordinator {
   void commit(const Operation& operation, std::uint64_t waited_ms, Waiter& waiter) {
     constexpr std::uint64_t kMaxWaitWithoutPriorityMs = 100;
     if (operation.routing_epoch != store_.routing().routing_epoch())
-      return waiter.done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
-    const auto attempt = std::make_shared<Attempt>(next_id(), operation, store_.routing(), waiter);
-    const auto& parts = attempt->split_operation.parts();
+      return waiter.on_done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
+    const auto attempt =
+        std::make_shared<Attempt>(next_transaction_id(), operation, store_.routing(), waiter);
+    const auto& parts = attempt->split_operation.parts_by_shard();
     if (attempt->split_operation.is_broadcast()) {
-      attempt->home = kFirstDataGroup;
+      attempt->decision_shard = kFirstDataGroup;
       return lock_whole_shards(attempt, waited_ms);
     }
-    attempt->home = parts.rbegin()->first;
+    attempt->decision_shard = parts.rbegin()->first;
     // Give the transaction a lock priority (`rank`; see node/lock_queue.hpp). A transaction with
     // only two shards gets a priority only after a long wait, because it locks the shards in order
     // and can't deadlock.
     if (operation.awaits_locks && (parts.size() > 2 || waited_ms > kMaxWaitWithoutPriorityMs))
-      attempt->rank = waited_ms + 1;
+      attempt->lock_priority = waited_ms + 1;
     prepare(attempt);
   }
 
   // Identifies the last two-phase commit entry, other than a prepare, that this node has proposed
   // to `shard`.
-  [[nodiscard]] WriteMark last_proposal(GroupId shard) const {
+  [[nodiscard]] WriteTicket last_proposal(GroupId shard) const {
     return last_proposals_.at(shard.value);
   }
 
-  // Blocks writes to all shards until release(), or for about kTimeoutMs. Once `waiter` is notified
+  // Blocks writes to all shards until release_locks(), or for about kTransactionTimeoutMs. Once `waiter` is notified
   // of success, no other multi-shard transaction is in flight.
-  void hold_writes(TransactionId id, Waiter& waiter) {
+  void block_all_writes(TransactionId id, Waiter& waiter) {
     const Operation nothing{.type = OperationType::kTransaction,
                             .arguments = {"0"},
                             .routing_epoch = store_.routing().routing_epoch()};
     const auto attempt = std::make_shared<Attempt>(id, nothing, store_.routing(), waiter);
-    for (const GroupId shard : store_.routing().shards()) attempt->split_operation.parts()[shard];
+    for (const GroupId shard : store_.routing().shards())
+      attempt->split_operation.parts_by_shard()[shard];
     // Pass the maximum `waited_ms`, for the top lock priority.
     lock_whole_shards(attempt, UINT32_MAX);
   }
   // Releases the locks of transaction `id` in `shards`, without committing it.
-  void release(TransactionId id, const std::vector<GroupId>& shards) {
+  void release_locks(TransactionId id, const std::vector<GroupId>& shards) {
     for (const GroupId shard : shards)
       propose_with_retries(shard, {.kind = Kind::kFinish, .id = id});
   }
   // Returns a new transaction id. Its timestamp follows the wall clock, and always rises.
-  [[nodiscard]] TransactionId next_id() {
+  [[nodiscard]] TransactionId next_transaction_id() {
     return {last_id_timestamp_ = std::max(last_id_timestamp_ + 1, clock_.wall_ms() << 10),
             coordinator_id_};
   }
@@ -151,8 +153,8 @@ class Coordinator {
     }
 
     [[nodiscard]] bool is_prepared() {
-      return locked_shards.size() ==
-             split_operation.parts().size() - split_operation.parts().count(home);
+      return locked_shards.size() == split_operation.parts_by_shard().size() -
+                                         split_operation.parts_by_shard().count(decision_shard);
     }
     // Marks the attempt as ended, and returns its waiter. The caller must notify the waiter.
     [[nodiscard]] Waiter& end() {
@@ -164,11 +166,12 @@ class Coordinator {
     const TransactionId id;
     const std::string encoded_operation;
     Operation operation;  // the original operation, without its arguments
-    TransactionParts split_operation;
+    SplitTransaction split_operation;
     Waiter& waiter;
     State state = State::kPreparing;
-    GroupId home;  // the shard that stores the commit decision; 0 if the attempt only takes locks
-    std::uint64_t rank = 0;              // lock priority (node/lock_queue.hpp)
+    GroupId
+        decision_shard;  // the shard that stores the commit decision; 0 if the attempt only takes locks
+    std::uint64_t lock_priority = 0;     // lock priority (node/lock_queue.hpp)
     std::vector<GroupId> locked_shards;  // participants that may hold locks for this attempt
     std::size_t reply_bytes = 0;
   };
@@ -180,15 +183,16 @@ class Coordinator {
   // hung shard would keep the other shards locked.
   void lock_whole_shards(const AttemptPtr& attempt, std::uint64_t waited_ms) {
     attempt->operation.awaits_locks = true;
-    attempt->rank = waited_ms + kTimeoutMs;
-    const auto unanswered = std::make_shared<std::size_t>(attempt->split_operation.parts().size());
-    for (const auto& [shard, part] : attempt->split_operation.parts()) {
+    attempt->lock_priority = waited_ms + kTransactionTimeoutMs;
+    const auto unanswered =
+        std::make_shared<std::size_t>(attempt->split_operation.parts_by_shard().size());
+    for (const auto& [shard, part] : attempt->split_operation.parts_by_shard()) {
       Waiter& waiter = waiters_.add(
           [=, this](const Outcome&) {
             if (--*unanswered == 0) prepare(attempt);
           },
           [=, this](Refusal refusal) { abort(*attempt, refusal); });
-      (void)store_.propose(shard, {OperationType::kTime, 0, {}}, waiter);
+      (void)store_.propose(shard, {OperationType::kAdvanceClock, 0, {}}, waiter);
     }
   }
 
@@ -196,15 +200,16 @@ class Coordinator {
   // shard except the home shard, whose log decides the transaction.
   void prepare(const AttemptPtr& attempt) {
     if (attempt->is_prepared()) return propose_commit(attempt);
-    for (const auto& part : attempt->split_operation.parts()) {
+    for (const auto& part : attempt->split_operation.parts_by_shard()) {
       const GroupId shard = part.first;
-      if (shard == attempt->home || attempt->state != State::kPreparing) continue;
+      if (shard == attempt->decision_shard || attempt->state != State::kPreparing) continue;
       const auto done = [=, this](const Outcome& outcome) { on_prepared(attempt, shard, outcome); };
       const auto failed = [=, this](Refusal refusal) {
         attempt->locked_shards.push_back(shard);
         abort(*attempt, refusal);
       };
-      propose_shard_commands(*attempt, shard, {.kind = Kind::kPrepare, .home = attempt->home},
+      propose_shard_commands(*attempt, shard,
+                             {.kind = Kind::kPrepare, .home = attempt->decision_shard},
                              waiters_.add(done, failed));
     }
   }
@@ -215,7 +220,7 @@ class Coordinator {
     if (outcome.kind == Outcome::Kind::kReply) attempt->locked_shards.push_back(shard);
     if (attempt->state == State::kEnded || !store_shard_replies(*attempt, shard, outcome))
       return abort(*attempt, outcome_after_abort(*attempt, outcome));
-    if (attempt->split_operation.is_failure(outcome.reply)) return abort(*attempt, outcome);
+    if (attempt->split_operation.aborts_all_shards(outcome.reply)) return abort(*attempt, outcome);
     attempt->reply_bytes += outcome.reply.size();
     if (attempt->reply_bytes > attempt->operation.max_transaction_size_bytes)
       return abort(*attempt, Outcome{Outcome::Kind::kTooLarge});
@@ -228,50 +233,54 @@ class Coordinator {
   void propose_commit(const AttemptPtr& attempt) {
     raft::require(attempt->state == State::kPreparing && attempt->is_prepared(),
                   "kCommit needs all participants");
-    if (attempt->home == GroupId{}) return attempt->end().done({});
+    if (attempt->decision_shard == GroupId{}) return attempt->end().on_done({});
     attempt->state = State::kDeciding;
     const auto failed = [=, this](Refusal refusal) {
       if (!may_have_run(refusal)) return abort(*attempt, refusal);
-      resolve_in_doubt(attempt->id, attempt->home, attempt->locked_shards);
-      attempt->end().failed(refusal);
+      resolve_in_doubt(attempt->id, attempt->decision_shard, attempt->locked_shards);
+      attempt->end().on_failed(refusal);
     };
     const auto done = [=, this](const Outcome& outcome) {
       if (outcome.kind != Outcome::Kind::kReply)
         return abort(*attempt, outcome_after_abort(*attempt, outcome));
-      if (!store_shard_replies(*attempt, attempt->home, outcome)) return failed(Refusal::kUnknown);
-      if (attempt->split_operation.is_failure(outcome.reply)) return abort(*attempt, outcome);
+      if (!store_shard_replies(*attempt, attempt->decision_shard, outcome))
+        return failed(Refusal::kUnknown);
+      if (attempt->split_operation.aborts_all_shards(outcome.reply))
+        return abort(*attempt, outcome);
       on_committed(attempt);
     };
-    record_proposal(attempt->home, propose_shard_commands(
-                                       *attempt, attempt->home,
-                                       {.kind = Kind::kCommit, .others = attempt->locked_shards},
-                                       waiters_.add(done, failed)));
+    record_proposal(
+        attempt->decision_shard,
+        propose_shard_commands(*attempt, attempt->decision_shard,
+                               {.kind = Kind::kCommit, .others = attempt->locked_shards},
+                               waiters_.add(done, failed)));
   }
 
   // Tells all participants that the transaction has committed, and replies to the client. A
   // participant that only reads is just unlocked, because its commands need not run again.
   void on_committed(const AttemptPtr& attempt) {
     const auto writes = [&](GroupId shard) {
-      return attempt->split_operation.parts().at(shard).writes;
+      return attempt->split_operation.parts_by_shard().at(shard).writes;
     };
     const auto reply = [attempt](bool is_visible) {
-      if (!is_visible) return attempt->end().failed(Refusal::kUnknown);
-      attempt->end().done(attempt->split_operation.merged_outcome());
+      if (!is_visible) return attempt->end().on_failed(Refusal::kUnknown);
+      attempt->end().on_done(attempt->split_operation.merged_outcome());
     };
     if (attempt->split_operation.is_broadcast())
-      return finish_participants(attempt->id, attempt->home, attempt->locked_shards, writes, reply);
-    finish_participants(attempt->id, attempt->home, attempt->locked_shards, writes);
+      return finish_participants(attempt->id, attempt->decision_shard, attempt->locked_shards,
+                                 writes, reply);
+    finish_participants(attempt->id, attempt->decision_shard, attempt->locked_shards, writes);
     reply(true);
   }
 
   // ---- Both states
 
   // Proposes a prepare or commit entry to `shard`, with that shard's share of the commands.
-  WriteMark propose_shard_commands(Attempt& attempt, GroupId shard, CommitStep step,
-                                   Waiter& waiter) {
-    const TransactionParts::Part& part = attempt.split_operation.parts().at(shard);
+  WriteTicket propose_shard_commands(Attempt& attempt, GroupId shard, CommitStep step,
+                                     Waiter& waiter) {
+    const SplitTransaction::ShardPart& part = attempt.split_operation.parts_by_shard().at(shard);
     step.id = attempt.id;
-    step.rank = attempt.rank;
+    step.rank = attempt.lock_priority;
     step.is_broadcast = attempt.split_operation.is_broadcast();
     step.needs_absent_keys = attempt.split_operation.needs_absent_keys();
     std::vector<CommandInDatabase> commands;
@@ -282,9 +291,9 @@ class Coordinator {
     Operation operation = attempt.operation;
     operation.type =
         has_scripts(operation.type) ? OperationType::kCommitScripts : OperationType::kCommitStep;
-    operation.arguments = write_transaction(part.watched, commands, numbers);
+    operation.arguments = encode_transaction(part.watched, commands, numbers);
     operation.arguments.insert(operation.arguments.begin(), encoded_step);
-    operation.awaits_locks = operation.awaits_locks || shard == attempt.home;
+    operation.awaits_locks = operation.awaits_locks || shard == attempt.decision_shard;
     return store_.propose(shard, std::move(operation), waiter);
   }
 
@@ -297,7 +306,7 @@ class Coordinator {
   // valid replies.
   [[nodiscard]] static bool store_shard_replies(Attempt& attempt, GroupId shard,
                                                 const Outcome& outcome) {
-    TransactionParts::Part& part = attempt.split_operation.parts().at(shard);
+    SplitTransaction::ShardPart& part = attempt.split_operation.parts_by_shard().at(shard);
     if (outcome.kind != Outcome::Kind::kReply ||
         !kv::is_valid_outcome(outcome, true, part.commands.size()))
       return false;
@@ -313,24 +322,24 @@ class Coordinator {
     if (part_outcome.kind == Outcome::Kind::kTooLarge) return part_outcome;
     last_id_timestamp_ =
         std::max(last_id_timestamp_,
-                 static_cast<std::uint64_t>(part_outcome.get<Outcome::AbortedUntilStamp>()));
+                 static_cast<std::uint64_t>(part_outcome.detail_as<Outcome::AbortedUntilStamp>()));
     return {Outcome::Kind::kRetry, 0, attempt.encoded_operation};
   }
 
   // Aborts the attempt: unlocks the participants, and passes `outcome` to the waiter unless the
   // attempt has already ended. Runs again for each participant that replies after the abort.
   void abort(Attempt& attempt, const Outcome& outcome) {
-    release(attempt.id, std::exchange(attempt.locked_shards, {}));
-    if (attempt.state != State::kEnded) attempt.end().done(outcome);
+    release_locks(attempt.id, std::exchange(attempt.locked_shards, {}));
+    if (attempt.state != State::kEnded) attempt.end().on_done(outcome);
   }
   // Aborts the attempt: unlocks the participants, and passes `refusal` to the waiter. A refusal
   // that means "outcome unknown" becomes kNotLeader, because an aborted attempt changes no key.
   void abort(Attempt& attempt, Refusal refusal) {
     raft::require(attempt.state != State::kDeciding || !may_have_run(refusal),
                   "a transaction is aborted that may be committed");
-    release(attempt.id, std::exchange(attempt.locked_shards, {}));
+    release_locks(attempt.id, std::exchange(attempt.locked_shards, {}));
     if (attempt.state != State::kEnded)
-      attempt.end().failed(may_have_run(refusal) ? Refusal::kNotLeader : refusal);
+      attempt.end().on_failed(may_have_run(refusal) ? Refusal::kNotLeader : refusal);
   }
 
   // ---- After the decision. Any node may take these steps, and repeat them.
@@ -342,11 +351,11 @@ class Coordinator {
       const std::function<bool(GroupId)>& writes,
       const std::function<void(bool)>& then = [](bool) {}) {
     // Counts the outstanding replies of the participants, and records whether all succeeded.
-    struct Progress {
+    struct FinishProgress {
       std::size_t pending_replies;
       bool ok = true;
     };
-    const auto count = std::make_shared<Progress>(Progress{participants.size() + 1});
+    const auto count = std::make_shared<FinishProgress>(FinishProgress{participants.size() + 1});
     const auto ended = [=, this](bool ok) {
       count->ok = count->ok && ok;
       if (--count->pending_replies != 0) return;
@@ -363,7 +372,7 @@ class Coordinator {
   // Resolves an in-doubt transaction. Asks the shard that stores the decision (`home`) to abort the
   // transaction unless it has already committed. Then sends the decision to the participants.
   void resolve_in_doubt(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
-    if (home == GroupId{}) return release(id, participants);
+    if (home == GroupId{}) return release_locks(id, participants);
     propose_with_retries(home, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome* commits) {
       if (commits == nullptr) return;
       for (const GroupId shard : participants)
@@ -372,21 +381,23 @@ class Coordinator {
     });
   }
 
-  // Proposes a two-phase commit entry to `shard`, and retries for up to kTimeoutMs. Calls `done`
+  // Proposes a two-phase commit entry to `shard`, and retries for up to kTransactionTimeoutMs. Calls `done`
   // with the outcome, or with null if no attempt has succeeded.
   void propose_with_retries(
       GroupId shard, const CommitStep& step,
       const CallbackWaiters::Callback& done = [](const Outcome*) {},
       std::uint64_t deadline_ms = 0) {
-    if (deadline_ms == 0) deadline_ms = clock_.now_ms() + kTimeoutMs;
-    if (store_.routing().find(shard) == nullptr) return done(nullptr);  // the shard map is stale
+    if (deadline_ms == 0) deadline_ms = clock_.now_ms() + kTransactionTimeoutMs;
+    if (store_.routing().find_group(shard) == nullptr)
+      return done(nullptr);  // the shard map is stale
     // Report success if the cluster has permanently abandoned the shard, because such a shard has
-    // no locks and no commit decisions; see MoveSender::may_give_up_keys().
-    if (const Outcome nothing; store_.routing().find(shard)->is_abandoned) return done(&nothing);
+    // no locks and no commit decisions; see MoveSender::can_source_release_keys().
+    if (const Outcome nothing; store_.routing().find_group(shard)->is_abandoned)
+      return done(&nothing);
     Waiter& waiter = waiters_.add([done](const Outcome& outcome) { done(&outcome); },
                                   [=, this](Refusal) {
                                     if (clock_.now_ms() >= deadline_ms) return done(nullptr);
-                                    store_.await_change(shard, [=, this] {
+                                    store_.run_on_shard_change(shard, [=, this] {
                                       propose_with_retries(shard, step, done, deadline_ms);
                                     });
                                   });
@@ -396,12 +407,12 @@ class Coordinator {
   }
 
   // Remembers `mark` as the latest write proposed to `shard`, unless the write was refused.
-  void record_proposal(GroupId shard, WriteMark mark) {
+  void record_proposal(GroupId shard, WriteTicket mark) {
     if (!mark.was_refused()) last_proposals_.at(shard.value) = mark;
   }
 
   // Finishes the two-phase commits that have stayed prepared or committed in a local shard for
-  // kTimeoutMs. A caught-up follower waits 1.5 times as long.
+  // kTransactionTimeoutMs. A caught-up follower waits 1.5 times as long.
   void resolve_stalled_transactions(const std::vector<LocalShard>& shards) {
     const std::uint64_t now_ms = clock_.now_ms();
     const auto before = std::exchange(transaction_seen_at_ms_, {});
@@ -409,9 +420,9 @@ class Coordinator {
       const auto is_due = [&](TransactionId id) {
         const auto known = before.find({shard.id, id});
         const std::uint64_t since_ms = known == before.end() ? now_ms : known->second;
-        const bool due = shard.is_leader
-                             ? now_ms >= since_ms + kTimeoutMs
-                             : shard.is_caught_up && now_ms >= since_ms + kTimeoutMs * 3 / 2;
+        const bool due = shard.is_leader ? now_ms >= since_ms + kTransactionTimeoutMs
+                                         : shard.is_caught_up &&
+                                               now_ms >= since_ms + kTransactionTimeoutMs * 3 / 2;
         transaction_seen_at_ms_[{shard.id, id}] = due ? now_ms : since_ms;
         return due;
       };
@@ -433,7 +444,7 @@ class Coordinator {
   // Holds the callbacks that wait for the outcomes of this coordinator's proposals.
   CallbackWaiters waiters_;
   // The last two-phase commit entry that this coordinator has proposed to each shard.
-  std::array<WriteMark, kMaxGroups> last_proposals_{};
+  std::array<WriteTicket, kMaxGroups> last_proposals_{};
   // Finished transactions, by the shard that stores their commit decision. The next tick() tells
   // each shard to delete these decisions.
   std::map<GroupId, std::vector<TransactionId>> finished_transactions_;

@@ -35,7 +35,7 @@ class ApplyLag {
   static constexpr std::uint64_t kUnknownLagMs = std::numeric_limits<std::uint64_t>::max();
 
   // Samples the log's progress; call it every tick. `commit_index` is the highest known commit index.
-  void note(std::uint64_t now_ms, bool has_leader, Index commit_index, Index applied) {
+  void record_sample(std::uint64_t now_ms, bool has_leader, Index commit_index, Index applied) {
     if (!has_leader) {
       samples_.clear();
       has_caught_up_ = false;
@@ -49,7 +49,7 @@ class ApplyLag {
   }
   // Returns how far applying lags behind committing. Returns kUnknownLagMs if this node knows no
   // leader, or has not caught up since it found a leader.
-  [[nodiscard]] std::uint64_t behind_ms(std::uint64_t now_ms, Index applied) const {
+  [[nodiscard]] std::uint64_t lag_ms(std::uint64_t now_ms, Index applied) const {
     if (samples_.empty() || (!has_caught_up_ && applied < catch_up_index_)) return kUnknownLagMs;
     const auto missing =
         std::find_if(samples_.begin(), samples_.end(),
@@ -72,13 +72,13 @@ class ApplyLag {
 };
 
 // Detects a Raft group whose commit index does not advance although writes are pending.
-class CommitStall {
+class CommitStallDetector {
  public:
   static constexpr std::uint64_t kStallThresholdMs = 5000;
 
   // Samples the commit index; call it every tick. `has_work` means that some entries are not
   // committed yet, or that the log refuses new ones.
-  void note(std::uint64_t now_ms, bool has_work, Index commit_index) {
+  void record_sample(std::uint64_t now_ms, bool has_work, Index commit_index) {
     if (!has_work || commit_index != last_commit_index_) no_progress_since_ms_.reset();
     if (has_work && !no_progress_since_ms_) no_progress_since_ms_ = now_ms;
     last_commit_index_ = commit_index;
@@ -99,14 +99,14 @@ class CommitStall {
 //
 // Every reply names the latest heartbeat round that the follower has received, so only the first
 // reply for each round is measured.
-class RoundTrips {
+class RoundTripTimes {
  public:
   using Time = std::chrono::steady_clock::time_point;
 
   // Records when the group's leader sent heartbeat round `round` (0 if it has sent none yet). Calls
   // now() only if the round is new.
   template <class Now>
-  void sent(GroupId id, Term term, std::uint64_t round, Now now) {
+  void on_heartbeat_sent(GroupId id, Term term, std::uint64_t round, Now now) {
     GroupHeartbeats& group = heartbeats_by_group_[id];
     if (group.term != term) group = GroupHeartbeats{.term = term};
     if (group.last_sent_round == round) return;
@@ -115,7 +115,7 @@ class RoundTrips {
   }
   // Records a round-trip time if `message` is the peer's first reply to a heartbeat round.
   template <class Now>
-  void received(NodeId from, const PeerMessage& message, Now now) {
+  void on_message_received(NodeId from, const PeerMessage& message, Now now) {
     const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.message.body);
     if (reply == nullptr || reply->round == 0) return;
     const auto group = heartbeats_by_group_.find(message.group);
@@ -123,18 +123,20 @@ class RoundTrips {
     std::uint64_t& last_answered_round = group->second.last_answered_round[from];
     if (reply->round <= last_answered_round) return;
     last_answered_round = reply->round;
-    const Round& round = group->second.rounds[reply->round % group->second.rounds.size()];
+    const HeartbeatRound& round = group->second.rounds[reply->round % group->second.rounds.size()];
     if (round.number != reply->round) return;
     const auto took = std::chrono::duration_cast<std::chrono::microseconds>(now() - round.sent_at);
     histograms_by_peer_[from].add(static_cast<std::uint64_t>(took.count()));
   }
 
   // Returns a histogram of round-trip times in microseconds for each peer.
-  [[nodiscard]] const std::map<NodeId, Histogram>& times() const { return histograms_by_peer_; }
+  [[nodiscard]] const std::map<NodeId, Histogram>& histograms_by_peer() const {
+    return histograms_by_peer_;
+  }
 
  private:
   // A heartbeat round, and when the leader sent it.
-  struct Round {
+  struct HeartbeatRound {
     std::uint64_t number = 0;
     Time sent_at;
   };
@@ -143,7 +145,7 @@ class RoundTrips {
     Term term;
     std::uint64_t last_sent_round = 0;
     // Ring buffer of recent heartbeat rounds. Replies to older rounds are not measured.
-    std::array<Round, 64> rounds{};
+    std::array<HeartbeatRound, 64> rounds{};
     std::map<NodeId, std::uint64_t> last_answered_round =
         {};  // the last heartbeat round each peer answered
   };
@@ -161,12 +163,12 @@ class RoundTrips {
 // rounds are faster than many small ones: clients that get their replies together also send their
 // next writes together. While cores are free, waiting only adds latency, so writes wait only after
 // set_enabled(true).
-class Batching {
+class BatchingPolicy {
  public:
   using Clock = std::chrono::steady_clock;
 
   // Positions in the leader's log.
-  struct Log {
+  struct LogIndexes {
     std::uint64_t committed;
     std::uint64_t last_dispatched;  // last index passed to the disk and the network
     std::uint64_t last;
@@ -185,8 +187,8 @@ class Batching {
 
   // Returns true if new log entries should be held back to form a larger batch. Call this function
   // in each iteration of the event loop before sending entries, and no later than deadline().
-  [[nodiscard]] bool should_wait(const Log& log, Clock::time_point now) {
-    note_commit(log.committed, now);
+  [[nodiscard]] bool should_wait(const LogIndexes& log, Clock::time_point now) {
+    update_round_time(log.committed, now);
     const std::uint64_t waiting = log.last - log.last_dispatched;
     if (waiting == 0) {
       deadline_.reset();
@@ -196,12 +198,12 @@ class Batching {
     const bool all_arrived = expected_writes_ < kMinConcurrentWrites ||
                              waiting >= expected_writes_ - expected_writes_ / 16;
     const bool begins = !deadline_;
-    if (begins) deadline_ = now + std::min<Clock::duration>(2 * round_time_, kMaxWait);
+    if (begins) deadline_ = now + std::min<Clock::duration>(2 * average_round_time_, kMaxWait);
     if (is_enabled_ && !all_arrived && now < *deadline_) {
       if (begins) ++delayed_rounds_;
       return true;
     }
-    begin_round(log, now);
+    begin_replication_round(log, now);
     return false;
   }
   // Returns when the held-back entries must be sent, or nullopt if there are none.
@@ -211,29 +213,29 @@ class Batching {
     deadline_.reset();
     timed_round_.reset();
     expected_writes_ = 0;
-    round_time_ = {};  // so that the first write of a later term does not wait
+    average_round_time_ = {};  // so that the first write of a later term does not wait
   }
 
   // Returns how many rounds of replication were delayed to wait for more writes.
-  [[nodiscard]] std::uint64_t rounds() const { return delayed_rounds_; }
+  [[nodiscard]] std::uint64_t delayed_rounds() const { return delayed_rounds_; }
 
  private:
   // A replication round that is being timed, from sending its entries until all are committed.
-  struct Round {
+  struct ReplicationRound {
     std::uint64_t last_index;
     Clock::time_point started_at;
   };
 
   // Updates the average replication time, if the batch that is being timed has now committed.
-  void note_commit(std::uint64_t committed, Clock::time_point now) {
+  void update_round_time(std::uint64_t committed, Clock::time_point now) {
     if (!timed_round_ || committed < timed_round_->last_index) return;
-    round_time_ += (now - timed_round_->started_at - round_time_) / 8;
+    average_round_time_ += (now - timed_round_->started_at - average_round_time_) / 8;
     timed_round_.reset();
   }
   // Ends the wait for a batch, and starts timing its replication. Also moves `expected_writes_` an
   // eighth of the way to the current number of uncommitted writes, so that later batches stop
   // waiting for clients that have disconnected.
-  void begin_round(const Log& log, Clock::time_point now) {
+  void begin_replication_round(const LogIndexes& log, Clock::time_point now) {
     const std::uint64_t unanswered = log.last - log.committed;
     expected_writes_ -= (expected_writes_ - unanswered + 7) / 8;
     deadline_.reset();
@@ -243,9 +245,9 @@ class Batching {
   bool is_enabled_ = false;
   std::optional<Clock::time_point> deadline_;  // when the held-back writes must be sent, if any
   std::uint64_t expected_writes_ = 0;          // recent peak number of uncommitted writes
-  Clock::duration round_time_{};               // moving average of the time to replicate a batch
+  Clock::duration average_round_time_{};       // moving average of the time to replicate a batch
   // The batch whose replication time is being measured, if any.
-  std::optional<Round> timed_round_;
+  std::optional<ReplicationRound> timed_round_;
   std::uint64_t delayed_rounds_ = 0;
 };
 

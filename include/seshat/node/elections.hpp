@@ -24,9 +24,9 @@ namespace seshat {
 
 // Tracks the groups that should elect a leader soon, so that their requests wait instead of
 // failing.
-class Elections {
+class PendingElections {
  public:
-  Elections(const Config& config, const Clock& clock, const ClusterMember& cluster)
+  PendingElections(const Config& config, const Clock& clock, const ClusterMember& cluster)
       : config_(config), clock_(clock), cluster_(cluster) {}
 
   // Determines for which groups requests should wait for an election, and returns whether there are
@@ -38,8 +38,9 @@ class Elections {
     for (const auto& shard : groups.shards()) {
       const Replica& replica = shard->replica();
       const std::optional<Leadership> remote = cluster_.placement().remote_leader(shard->id());
-      const bool may_forward = !cluster_.routing().has_one_owner() ||
-                               config_.client.on_follower != Config::OnFollower::kRedirect;
+      const bool may_forward =
+          !cluster_.routing().is_unsharded_cluster() ||
+          config_.client.on_follower != Config::FollowerRequestPolicy::kRedirect;
       if (remote ? remote->leader != NodeId{} : has_usable_leader(replica.raft(), may_forward)) {
         leaderless_since_ms_.erase(shard->id());
       } else if (may_wait && expects_leader_soon(replica, remote)) {
@@ -54,7 +55,7 @@ class Elections {
     return awaited != 0;
   }
   // Returns whether requests for `group` are waiting for it to elect a leader.
-  [[nodiscard]] bool is_awaited(GroupId group) const {
+  [[nodiscard]] bool is_awaiting_leader(GroupId group) const {
     return (electing_groups_mask_ & group_mask_bit(group)) != 0;
   }
   // Returns whether, since the last call, requests have stopped waiting for one group's election
@@ -87,7 +88,7 @@ class Elections {
         leaderless_since_ms_.try_emplace(replica.group(), now_ms).first->second;
     const bool has_majority = remote
                                   ? !remote->lacks_quorum
-                                  : !replica.lacks_quorum() || cluster_.reaches_majority(replica);
+                                  : !replica.lacks_quorum() || cluster_.can_reach_majority(replica);
     return has_majority &&
            now_ms - since_ms < kMaxWaitElectionTimeouts * config_.raft.election_timeout_max_ms;
   }

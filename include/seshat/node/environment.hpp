@@ -40,7 +40,7 @@ class NodeClock : public Clock {
 class SystemClock final : public NodeClock {
  public:
   [[nodiscard]] std::uint64_t now_ms() const override { return boot_clock_.now_ms(); }
-  [[nodiscard]] std::uint64_t wall_ms() const override { return LeaderClock::wall_ms(); }
+  [[nodiscard]] std::uint64_t wall_ms() const override { return LeaderClock::system_time_ms(); }
   [[nodiscard]] std::chrono::steady_clock::time_point steady_now() const override {
     return std::chrono::steady_clock::now();
   }
@@ -51,13 +51,13 @@ class SystemClock final : public NodeClock {
 
 // The dependencies that a Node receives from its creator, such as storage, network and clock.
 struct NodeEnvironment {
-  using Connect =
+  using OpenNetwork =
       std::function<Result<std::unique_ptr<Network>>(const NetworkSettings&, PeerEvents&)>;
 
   std::unique_ptr<Storage> storage;  // must be open, but not started yet
   // Opens the peer port. If this function is empty, the node has no peer port and must be the only
   // member of its cluster.
-  Connect connect;
+  OpenNetwork open_network;
   const NodeClock& clock;  // must outlive the node
   std::function<std::uint64_t()> random = &system_random;
   // Raft settings for all groups. The node sets `id`, `voters` and `seed` itself.
@@ -69,7 +69,7 @@ struct NodeEnvironment {
     return Result<void>();
   };
   // Target size of the rows in one log entry when keys move between shards.
-  std::size_t move_piece_bytes = 256 << 10;
+  std::size_t move_chunk_bytes = 256 << 10;
 };
 
 }  // namespace seshat

@@ -20,10 +20,10 @@ class LostEntriesLogger {
   LostEntriesLogger(const Logger& logger, const std::string& data_dir)
       : logger_(logger), data_dir_(data_dir) {}
 
-  // Logs which members have lost acknowledged entries, or have caught up, since the last log(). A
+  // Logs which members have lost acknowledged entries, or have caught up, since the last log_changes(). A
   // warning about this node is postponed until its Raft hard state is on disk, because the warning
   // promises that the node will not vote.
-  void log(const std::map<GroupId, Replica*>& replicas) {
+  void log_changes(const std::map<GroupId, Replica*>& replicas) {
     for (const auto& [group, replica] : replicas) {
       const raft::Raft& raft = replica->raft();
       if (raft.has_forgotten() && !raft.is_hard_state_durable()) {
@@ -32,7 +32,7 @@ class LostEntriesLogger {
       }
       std::vector<NodeId> now = raft.members_that_forgot();
       // Log the postponed warning about lost entries even if this node has caught up in the
-      // meantime. The next call of log() then reports the catch-up.
+      // meantime. The next call of log_changes() then reports the catch-up.
       if (groups_to_warn_about_.erase(group) != 0 && !raft.has_forgotten())
         now.push_back(raft.id());
       if (now.empty() && logged_members_.empty()) continue;

@@ -6,7 +6,7 @@
 //   GroupKind::kSql      SqlGroup        node/sql_group.hpp
 //
 // A new kind implements this class, and gets a case in Node::make_group(). The leader of the system
-// group adds it to the map (Placement::wanted_map). Every node then opens it.
+// group adds it to the map (Placement::desired_shard_map). Every node then opens it.
 //
 // Threads: the loop.
 #ifndef SESHAT_NODE_GROUP_HPP
@@ -29,8 +29,8 @@ class Group {
     raft::Config config;
     raft::Restored restored;
     std::uint64_t request_timeout_ms;
-    Replica::Environment environment;
-    bool joins = false;  // this node is not one of the group's initial voters
+    Replica::Dependencies environment;
+    bool is_joining = false;  // this node is not one of the group's initial voters
   };
 
   Group() = default;
@@ -40,7 +40,7 @@ class Group {
 
   // Returns the group's state machine. The node has the storage restore the state machine, and then
   // calls start() before any other function of the group.
-  [[nodiscard]] virtual StateMachine& machine() = 0;
+  [[nodiscard]] virtual StateMachine& state_machine() = 0;
   virtual void start(StartOptions options) {
     replica_ = std::make_unique<Replica>(options.id, options.config, std::move(options.restored),
                                          options.request_timeout_ms, options.environment);
@@ -49,13 +49,13 @@ class Group {
   virtual void tick() = 0;
   // Passes the Raft output of this loop iteration to the disk and the network. If `holds_proposals`
   // is set, new proposals may wait for a larger batch (see Batching).
-  virtual void end_iteration(bool /*holds_proposals*/) { replica_->pump(); }
+  virtual void end_loop_iteration(bool /*holds_proposals*/) { replica_->process_ready(); }
   // Called after the storage has applied entries or installed a snapshot.
-  virtual void state_changed() {}
+  virtual void on_state_changed() {}
   // Begins the shutdown: the group refuses proposals from now on.
   virtual void begin_stop() { is_stopping_ = true; }
   // Fills in the fields of `status` that depend on the kind of group.
-  virtual void add_to(GroupStatus& status) const = 0;
+  virtual void fill_status(GroupStatus& status) const = 0;
 
   [[nodiscard]] Replica& replica() const { return *replica_; }
   [[nodiscard]] const raft::Raft& raft() const { return replica_->raft(); }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/groups.hpp - the Raft groups that a node has opened, and what they do together.
 //
-//   end_iteration()   all groups that this node leads send their new proposals at the same time, or
+//   end_loop_iteration()   all groups that this node leads send their new proposals at the same time, or
 //                     wait for more (node/delays.hpp). So they share one sync and one message.
 //   append()          all groups share one disk, so a large write delays each of them.
 //
@@ -53,7 +53,7 @@ class Groups final : public LogStore {
     return static_cast<Shard&>(*groups_by_id_.at(id.value));
   }
   // Returns the sum of the getter `value` over all shards.
-  [[nodiscard]] std::uint64_t sum(std::uint64_t (Shard::*value)() const) const {
+  [[nodiscard]] std::uint64_t sum_over_shards(std::uint64_t (Shard::*value)() const) const {
     std::uint64_t sum = 0;
     for (const auto& shard : shards_) sum += (*shard.*value)();
     return sum;
@@ -83,17 +83,17 @@ class Groups final : public LogStore {
     last_disk_progress_ms_ = clock_.now_ms();
     for (Group* group : groups_) group->replica().probe_disk();
   }
-  void end_iteration() {
-    const bool holds_proposals = delays_proposals();
-    for (Group* group : groups_) group->end_iteration(holds_proposals);
+  void end_loop_iteration() {
+    const bool holds_proposals = should_delay_proposals();
+    for (Group* group : groups_) group->end_loop_iteration(holds_proposals);
   }
-  // Returns the time by which end_iteration() must be called to send delayed proposals, if any.
-  [[nodiscard]] std::optional<Batching::Clock::time_point> batch_deadline() const {
-    return batching_.deadline();
+  // Returns the time by which end_loop_iteration() must be called to send delayed proposals, if any.
+  [[nodiscard]] std::optional<BatchingPolicy::Clock::time_point> batch_deadline() const {
+    return batching_policy_.deadline();
   }
   // Sets whether the machine is short of CPU time. If it is, writes are delayed to form batches.
-  void set_short_of_cpu(bool is_short) { batching_.set_enabled(is_short); }
-  [[nodiscard]] const Batching& batching() const { return batching_; }
+  void set_cpu_saturated(bool is_short) { batching_policy_.set_enabled(is_short); }
+  [[nodiscard]] const BatchingPolicy& batching_policy() const { return batching_policy_; }
   // Begins the shutdown: all groups refuse proposals from now on.
   void begin_stop() {
     is_stopping_ = true;
@@ -110,8 +110,8 @@ class Groups final : public LogStore {
  private:
   // Returns whether new proposals should wait for a larger batch. The decision uses the combined
   // entry counts of all shards that this node leads.
-  [[nodiscard]] bool delays_proposals() {
-    Batching::Log log{};
+  [[nodiscard]] bool should_delay_proposals() {
+    BatchingPolicy::LogIndexes log{};
     std::uint64_t led = 0;  // bit mask of the shards that this node leads
     for (const auto& shard : shards_) {
       const raft::Raft& raft = shard->raft();
@@ -121,8 +121,8 @@ class Groups final : public LogStore {
       log.last_dispatched += raft.handed_out_index().value;
       log.last += raft.log().last_index().value;
     }
-    if (std::exchange(led_shards_mask_, led) != led) batching_.reset();
-    return led != 0 && batching_.should_wait(log, clock_.steady_now());
+    if (std::exchange(led_shards_mask_, led) != led) batching_policy_.reset();
+    return led != 0 && batching_policy_.should_wait(log, clock_.steady_now());
   }
   // Warns the groups other than `except` of a large write, so that they do not mistake the busy
   // disk for a stalled one.
@@ -142,7 +142,7 @@ class Groups final : public LogStore {
   std::array<Group*, kMaxGroups> groups_by_id_{};
   std::map<GroupId, Replica*> replicas_;
   // Decides whether to delay proposals, so that they form larger batches.
-  Batching batching_;
+  BatchingPolicy batching_policy_;
   std::uint64_t led_shards_mask_ = 0;
   std::uint64_t last_index_sum_ = 0;  // sum of all applied and durable indexes at the last tick
   std::uint64_t last_disk_progress_ms_ = clock_.now_ms();

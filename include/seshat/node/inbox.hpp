@@ -31,55 +31,55 @@ class Inbox final : public StoreEvents, public PeerEvents {
     ClusterMember& cluster;
     SnapshotExchange& snapshot_exchange;
     Forwarding& forwarding;
-    Publishing& publishing;
-    ShardReports& reports;
-    RoundTrips& round_trips;
+    PubSubRelay& publishing;
+    ShardChangeNotifier& reports;
+    RoundTripTimes& round_trips;
     SqlGroup* sql;  // null if SQL is disabled
     Logger logger;
     std::function<void()> refresh_placement;
     decltype(ClusterMember::Environment::fail) fail;
   };
 
-  explicit Inbox(Environment node) : node_(std::move(node)) {}
+  explicit Inbox(Environment node) : environment_(std::move(node)) {}
 
   // ---- StoreEvents
   void on_synced(GroupId group, std::uint64_t write_id) override {
-    node_.mailbox.push_without_wake(
-        [this, group, write_id] { node_.groups.replica(group).on_synced(write_id); });
+    environment_.mailbox.push_without_wake(
+        [this, group, write_id] { environment_.groups.replica(group).on_synced(write_id); });
   }
   void on_applied(GroupId group, Index last, std::vector<Outcome> outcomes) override {
-    node_.mailbox.push_without_wake([this, group, last, outcomes = std::move(outcomes)] {
-      node_.groups.replica(group).on_applied(last, outcomes);
-      node_.groups.find(group)->state_changed();
+    environment_.mailbox.push_without_wake([this, group, last, outcomes = std::move(outcomes)] {
+      environment_.groups.replica(group).on_applied(last, outcomes);
+      environment_.groups.find(group)->on_state_changed();
     });
   }
   // Has the event loop process the queued storage events: on this thread if `has_time`, or else on
   // the loop's own thread.
   void on_batch_end(bool has_time) override {
-    if (node_.mailbox.claim_wake_up())
-      has_time ? node_.callbacks.run_loop() : node_.callbacks.wake();
+    if (environment_.mailbox.claim_wake_up())
+      has_time ? environment_.callbacks.run_loop() : environment_.callbacks.wake();
   }
   void on_fetched(GroupId group, NodeId peer, Term prev_log_term,
                   std::vector<raft::Entry> entries) override {
-    node_.mailbox.push([this, group, peer, prev_log_term, entries = std::move(entries)] {
-      node_.groups.replica(group).on_fetched(peer, prev_log_term, entries);
+    environment_.mailbox.push([this, group, peer, prev_log_term, entries = std::move(entries)] {
+      environment_.groups.replica(group).on_entries_fetched(peer, prev_log_term, entries);
     });
   }
   void on_log_cut(GroupId group, Index first_index) override {
-    node_.mailbox.push([this, group, first_index] {
-      node_.snapshot_exchange.handle_log_compacted(group, first_index);
+    environment_.mailbox.push([this, group, first_index] {
+      environment_.snapshot_exchange.on_log_compacted(group, first_index);
     });
   }
   void on_installed(GroupId group, const MachineState& /*state*/) override {
-    node_.mailbox.push([this, group] {
-      node_.snapshot_exchange.on_snapshot_installed(group);
-      node_.groups.find(group)->state_changed();
-      node_.refresh_placement();
+    environment_.mailbox.push([this, group] {
+      environment_.snapshot_exchange.on_snapshot_installed(group);
+      environment_.groups.find(group)->on_state_changed();
+      environment_.refresh_placement();
     });
   }
   void on_storage_failed(std::string what) override {
-    node_.mailbox.push([this, what = std::move(what)] {
-      node_.fail("storage failure: " + what, ClusterMember::kDataUnsafeMessage);
+    environment_.mailbox.push([this, what = std::move(what)] {
+      environment_.fail("storage failure: " + what, ClusterMember::kDataUnsafeMessage);
     });
   }
 
@@ -90,120 +90,133 @@ class Inbox final : public StoreEvents, public PeerEvents {
   // have their own limits and are never dropped.
   void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) override {
     for (EncodedMessage& message : frame.encoded) {
-      if (!is_sql(message) || (node_.sql != nullptr && node_.sql->receive_now(from, message)))
+      if (!is_sql_message(message) ||
+          (environment_.sql != nullptr && environment_.sql->try_receive_early(from, message)))
         continue;
-      node_.mailbox.push_without_wake([this, from, incarnation, message = std::move(message)] {
-        if (node_.cluster.membership().is_peer(from, incarnation)) receive(from, message);
-      });
+      environment_.mailbox.push_without_wake(
+          [this, from, incarnation, message = std::move(message)] {
+            if (environment_.cluster.membership().has_peer_incarnation(from, incarnation))
+              dispatch(from, message);
+          });
     }
-    std::erase_if(frame.encoded, is_sql);
+    std::erase_if(frame.encoded, is_sql_message);
     if (!has_content(frame)) return;
     const bool has_forwarded_messages =
         !frame.forwarded.empty() || !frame.forwarded_replies.empty() || !frame.encoded.empty();
-    const bool accepted = node_.mailbox.push_droppable_without_wake(
+    const bool accepted = environment_.mailbox.push_droppable_without_wake(
         [this, from, incarnation, frame = std::move(frame)]() mutable {
-          receive(from, incarnation, frame);
+          dispatch(from, incarnation, frame);
         });
     if (accepted || !has_forwarded_messages) return;
-    node_.mailbox.push([this, from] {
-      node_.logger.warn(
+    environment_.mailbox.push([this, from] {
+      environment_.logger.warn(
           "disconnecting a peer that forwards more requests than this node can process",
           {{"peer", from}});
-      node_.cluster.network()->disconnect(from,
-                                          "it forwarded more requests than this node can process");
+      environment_.cluster.network()->disconnect(
+          from, "it forwarded more requests than this node can process");
     });
   }
   void on_batch_end() override {
-    if (node_.mailbox.claim_wake_up()) node_.callbacks.run_loop();
+    if (environment_.mailbox.claim_wake_up()) environment_.callbacks.run_loop();
   }
   void on_hello(Hello hello, std::function<void(HelloReply)> answer) override {
-    node_.mailbox.push([this, hello = std::move(hello), answer = std::move(answer)] {
-      node_.cluster.answer_hello(hello, answer);
+    environment_.mailbox.push([this, hello = std::move(hello), answer = std::move(answer)] {
+      environment_.cluster.answer_hello(hello, answer);
     });
   }
   void on_peer_up(NodeId peer, Hello hello) override {
-    node_.mailbox.push(
-        [this, peer, hello = std::move(hello)] { node_.cluster.peer_up(peer, hello); });
+    environment_.mailbox.push(
+        [this, peer, hello = std::move(hello)] { environment_.cluster.on_peer_up(peer, hello); });
   }
   void on_peer_refused(NodeId peer, HelloReply refusal) override {
-    node_.mailbox.push(
-        [this, peer, refusal = std::move(refusal)] { node_.cluster.peer_refused(peer, refusal); });
-  }
-  void on_peer_down(NodeId peer, std::string reason) override {
-    node_.mailbox.push([this, peer, reason = std::move(reason)] { peer_down(peer, reason); });
-  }
-  void on_call(CallRequest request, std::function<void(CallReply)> answer) override {
-    node_.mailbox.push([this, request = std::move(request), answer = std::move(answer)] {
-      node_.cluster.handle(request, answer);
+    environment_.mailbox.push([this, peer, refusal = std::move(refusal)] {
+      environment_.cluster.on_peer_refused(peer, refusal);
     });
   }
-  void on_snapshot_offer(SnapshotOffer offer, std::function<void(SnapshotAnswer)> answer) override {
-    node_.mailbox.push([this, offer = std::move(offer), answer = std::move(answer)] {
-      if (!node_.lifecycle.failure) node_.snapshot_exchange.offered(offer, answer);
+  void on_peer_down(NodeId peer, std::string reason) override {
+    environment_.mailbox.push(
+        [this, peer, reason = std::move(reason)] { handle_peer_down(peer, reason); });
+  }
+  void on_call(CallRequest request, std::function<void(CallReply)> answer) override {
+    environment_.mailbox.push([this, request = std::move(request), answer = std::move(answer)] {
+      environment_.cluster.handle_rpc(request, answer);
+    });
+  }
+  void on_snapshot_offer(SnapshotOffer offer,
+                         std::function<void(SnapshotOfferDecision)> answer) override {
+    environment_.mailbox.push([this, offer = std::move(offer), answer = std::move(answer)] {
+      if (!environment_.lifecycle.failure)
+        environment_.snapshot_exchange.on_snapshot_offered(offer, answer);
     });
   }
   void on_snapshot_received(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                             std::function<void(SnapshotReply)> done) override {
-    node_.mailbox.push([this, group, writer = std::move(writer), done = std::move(done)] {
-      if (!node_.lifecycle.failure) node_.snapshot_exchange.received(group, writer, done);
+    environment_.mailbox.push([this, group, writer = std::move(writer), done = std::move(done)] {
+      if (!environment_.lifecycle.failure)
+        environment_.snapshot_exchange.on_snapshot_received(group, writer, done);
     });
   }
-  void on_snapshot_broken(GroupId group, std::shared_ptr<SnapshotWriter> writer,
-                          std::string reason) override {
-    node_.mailbox.push([this, group, writer = std::move(writer), reason = std::move(reason)] {
-      node_.snapshot_exchange.on_connection_lost(group, writer, reason);
-    });
+  void on_snapshot_interrupted(GroupId group, std::shared_ptr<SnapshotWriter> writer,
+                               std::string reason) override {
+    environment_.mailbox.push(
+        [this, group, writer = std::move(writer), reason = std::move(reason)] {
+          environment_.snapshot_exchange.on_connection_lost(group, writer, reason);
+        });
   }
-  void on_snapshot_failed(GroupId group, std::shared_ptr<SnapshotWriter> writer,
-                          std::string reason) override {
-    node_.mailbox.push([this, group, writer = std::move(writer), reason = std::move(reason)] {
-      node_.snapshot_exchange.on_receive_failed(group, writer, reason);
-    });
+  void on_snapshot_write_failed(GroupId group, std::shared_ptr<SnapshotWriter> writer,
+                                std::string reason) override {
+    environment_.mailbox.push(
+        [this, group, writer = std::move(writer), reason = std::move(reason)] {
+          environment_.snapshot_exchange.on_receive_failed(group, writer, reason);
+        });
   }
 
  private:
   // Dispatches the messages in a frame. Ignores the frame if `incarnation`, the id of the sender's
   // data directory, is outdated. A node that lost its disk rejoins with the same node id, and late
   // acknowledgements from its old process must not count.
-  void receive(NodeId from, std::uint64_t incarnation, Frame& frame) {
-    if (!node_.cluster.membership().is_peer(from, incarnation)) return;
+  void dispatch(NodeId from, std::uint64_t incarnation, Frame& frame) {
+    if (!environment_.cluster.membership().has_peer_incarnation(from, incarnation)) return;
     for (const PeerMessage& message : frame.messages) {
-      node_.round_trips.received(from, message, [this] { return node_.clock.steady_now(); });
-      if (const Group* group = node_.groups.find(message.group))
+      environment_.round_trips.on_message_received(
+          from, message, [this] { return environment_.clock.steady_now(); });
+      if (const Group* group = environment_.groups.find(message.group))
         group->replica().receive(message.message);
     }
     for (const ForwardedRequest& request : frame.forwarded) {
-      node_.forwarding.receive(from, request);
+      environment_.forwarding.receive(from, request);
     }
     for (ForwardedReply& reply : frame.forwarded_replies) {
-      node_.forwarding.receive(from, std::move(reply));
+      environment_.forwarding.receive(from, std::move(reply));
     }
-    for (Published& each : frame.published) node_.publishing.receive(from, std::move(each));
-    for (const EncodedMessage& message : frame.encoded) receive(from, message);
+    for (Published& each : frame.published) environment_.publishing.receive(from, std::move(each));
+    for (const EncodedMessage& message : frame.encoded) dispatch(from, message);
     if (!frame.status) return;
-    node_.reports.update_listeners(from, *frame.status);
-    node_.cluster.on_peer_status(from, *std::move(frame.status));
-    node_.refresh_placement();
+    environment_.reports.update_listeners(from, *frame.status);
+    environment_.cluster.on_peer_status(from, *std::move(frame.status));
+    environment_.refresh_placement();
   }
   // Tells the replicas and other components that the connection to `peer` is lost.
-  void peer_down(NodeId peer, const std::string& reason) {
-    node_.logger.debug("peer is down", {{"peer", peer}, {"reason", reason}});
-    for (const auto& [id, replica] : node_.groups.replicas()) replica->unreachable(peer);
-    node_.forwarding.peer_down(peer);
-    node_.publishing.peer_down(peer);
-    if (node_.sql != nullptr) node_.sql->peer_down(peer);
-    node_.refresh_placement();
+  void handle_peer_down(NodeId peer, const std::string& reason) {
+    environment_.logger.debug("peer is down", {{"peer", peer}, {"reason", reason}});
+    for (const auto& [id, replica] : environment_.groups.replicas())
+      replica->on_peer_unreachable(peer);
+    environment_.forwarding.on_peer_down(peer);
+    environment_.publishing.on_peer_down(peer);
+    if (environment_.sql != nullptr) environment_.sql->on_peer_down(peer);
+    environment_.refresh_placement();
   }
-  void receive(NodeId from, const EncodedMessage& message) {
-    if (message.kind == MessageKind::kShardReport) return node_.reports.receive(message.bytes);
-    if (!is_sql(message)) return node_.forwarding.receive(from, message);
-    if (node_.sql != nullptr) node_.sql->receive(from, message);
+  void dispatch(NodeId from, const EncodedMessage& message) {
+    if (message.kind == MessageKind::kShardReport)
+      return environment_.reports.receive_report(message.bytes);
+    if (!is_sql_message(message)) return environment_.forwarding.receive(from, message);
+    if (environment_.sql != nullptr) environment_.sql->receive(from, message);
   }
-  [[nodiscard]] static bool is_sql(const EncodedMessage& message) {
+  [[nodiscard]] static bool is_sql_message(const EncodedMessage& message) {
     return message.kind == MessageKind::kSqlReport || message.kind == MessageKind::kSqlTunnel;
   }
 
-  const Environment node_;
+  const Environment environment_;
 };
 
 }  // namespace seshat

@@ -31,7 +31,7 @@
 namespace seshat::node_info {
 
 // The parts of a node from which INFO, metrics and status reports are built.
-struct Sources {
+struct NodeComponents {
   const Config& config;
   const NodeClock& clock;
   const Storage& storage;
@@ -39,9 +39,9 @@ struct Sources {
   const Groups& groups;
   const SnapshotExchange& snapshot_exchange;
   const Forwarding& forwarding;
-  const BackgroundSave& save;
-  const RoundTrips& round_trips;
-  const StateCheck& state_check;
+  const BackgroundSave& background_save;
+  const RoundTripTimes& round_trips;
+  const DivergenceDetector& divergence_detector;
 
   [[nodiscard]] bool has_replica(GroupId group) const {
     return cluster.placement().has_replica(group);
@@ -49,35 +49,35 @@ struct Sources {
   // Returns whether the group has a replica on this node that Redis clients depend on. Clients do
   // not depend on the SQL group or on shards that own no keys.
   [[nodiscard]] bool is_needed_by_clients(GroupId group) const {
-    const GroupInfo* info = cluster.routing().find(group);
+    const GroupInfo* info = cluster.routing().find_group(group);
     const bool is_spare = info != nullptr && info->is_placed && !info->has_keys();
     return groups.replica(group).kind() != GroupKind::kSql && has_replica(group) && !is_spare;
   }
 };
 
-inline std::string join_node_ids(const std::vector<NodeId>& nodes) {
+inline std::string format_node_ids(const std::vector<NodeId>& nodes) {
   std::string text;
   for (const NodeId node : nodes) text += (text.empty() ? "" : ",") + std::to_string(node.value);
   return text;
 }
 
 // Appends the lines about one group to the INFO section "raft".
-inline void append_group(std::string& out, const Replica& replica, const LogStats& log,
-                         std::uint64_t now_ms) {
+inline void append_raft_group_fields(std::string& out, const Replica& replica, const LogStats& log,
+                                     std::uint64_t now_ms) {
   const raft::Raft& raft = replica.raft();
   const bool lease = raft.has_lease(now_ms);
   const std::string prefix = "raft_group_" + std::to_string(replica.group().value) + "_";
   const auto add = [&](std::string_view key, std::uint64_t value) {
-    line(out, prefix + std::string(key), value);
+    append_field(out, prefix + std::string(key), value);
   };
-  line(out, prefix + "role", raft::role_name(raft.role()));
+  append_field(out, prefix + "role", raft::role_name(raft.role()));
   add("term", raft.current_term().value);
   add("leader", raft.leader().value);
   add("vote", raft.voted_for().value);
-  line(out, prefix + "voters", join_node_ids(raft.configuration().voters));
-  line(out, prefix + "outgoing", join_node_ids(raft.configuration().outgoing));
-  line(out, prefix + "learners", join_node_ids(raft.configuration().learners));
-  line(out, prefix + "members_that_forgot", join_node_ids(raft.members_that_forgot()));
+  append_field(out, prefix + "voters", format_node_ids(raft.configuration().voters));
+  append_field(out, prefix + "outgoing", format_node_ids(raft.configuration().outgoing));
+  append_field(out, prefix + "learners", format_node_ids(raft.configuration().learners));
+  append_field(out, prefix + "members_that_forgot", format_node_ids(raft.members_that_forgot()));
   add("configuration_index", raft.configuration_index().value);
   add("first_index", log.first_index.value);
   add("last_index", raft.log().last_index().value);
@@ -89,22 +89,22 @@ inline void append_group(std::string& out, const Replica& replica, const LogStat
   add("compactable_index", raft.compactable_index().value);
   add("log_disk_bytes", log.size_bytes);
   add("log_memory_bytes", raft.log().size_bytes());
-  add("waiting_requests", replica.pending_requests());
+  add("waiting_requests", replica.pending_request_count());
   add("lease", lease ? 1 : 0);
   const bool counts_down = lease && raft.lease_until_ms() > now_ms;
   add("lease_left_ms", counts_down ? raft.lease_until_ms() - now_ms : 0);
   if (!raft.is_leader()) return;
   for (const raft::PeerStatus& peer : raft.peers()) {
-    line(out, prefix + "peer_" + std::to_string(peer.id.value),
-         "match_index=" + std::to_string(peer.match_index.value) +
-             ",lag=" + std::to_string(raft.log().last_index() - peer.match_index) +
-             ",needs_snapshot=" + (peer.needs_snapshot ? "1" : "0"));
+    append_field(out, prefix + "peer_" + std::to_string(peer.id.value),
+                 "match_index=" + std::to_string(peer.match_index.value) +
+                     ",lag=" + std::to_string(raft.log().last_index() - peer.match_index) +
+                     ",needs_snapshot=" + (peer.needs_snapshot ? "1" : "0"));
   }
 }
 
 // Appends the INFO section "replication", with the field names of Redis. The section describes the
 // first shard that this node leads or, if it leads none, the first shard with a local replica.
-inline void append_replication(std::string& out, const Sources& node) {
+inline void append_replication_section(std::string& out, const NodeComponents& node) {
   std::vector<GroupId> shards = node.cluster.routing().shards();
   std::erase_if(shards, [&](GroupId id) { return !node.has_replica(id); });
   if (shards.empty()) shards = {kFirstDataGroup};
@@ -113,17 +113,18 @@ inline void append_replication(std::string& out, const Sources& node) {
   const GroupId shard = led != shards.end() ? *led : shards.front();
   const raft::Raft& raft = node.groups[shard].raft();
   const ClusterMember& cluster = node.cluster;
-  line(out, "role", raft.is_leader() ? "master" : "slave");
-  line(out, "connected_slaves", raft.is_leader() ? cluster.connected_peer_count() : 0);
-  line(out, "master_repl_offset", raft.commit_index().value);
+  append_field(out, "role", raft.is_leader() ? "master" : "slave");
+  append_field(out, "connected_slaves", raft.is_leader() ? cluster.connected_peer_count() : 0);
+  append_field(out, "master_repl_offset", raft.commit_index().value);
   if (!raft.is_leader()) {
     const auto leader = split_address(cluster.membership().client_addr(raft.leader()));
-    line(out, "master_host", leader ? leader->host : "");
-    line(out, "master_port", leader ? leader->port : 0);
-    line(out, "master_link_status", leader ? "up" : "down");
-    line(out, "master_sync_in_progress", node.snapshot_exchange.is_restoring(shard) ? 1 : 0);
-    line(out, "slave_repl_offset", raft.last_applied().value);
-    return line(out, "slave_read_only", 1);
+    append_field(out, "master_host", leader ? leader->host : "");
+    append_field(out, "master_port", leader ? leader->port : 0);
+    append_field(out, "master_link_status", leader ? "up" : "down");
+    append_field(out, "master_sync_in_progress",
+                 node.snapshot_exchange.is_restoring(shard) ? 1 : 0);
+    append_field(out, "slave_repl_offset", raft.last_applied().value);
+    return append_field(out, "slave_read_only", 1);
   }
   // Add a line "slaveN:ip=...,port=...,state=...,offset=..." for each connected member. The offset
   // is a log index.
@@ -131,20 +132,20 @@ inline void append_replication(std::string& out, const Sources& node) {
   for (const raft::PeerStatus& peer : raft.peers()) {
     const auto address = split_address(cluster.membership().client_addr(peer.id));
     if (!address || !cluster.is_connected(peer.id)) continue;
-    line(out, "slave" + std::to_string(number++),
-         "ip=" + address->host + ",port=" + std::to_string(address->port) +
-             ",state=" + (peer.needs_snapshot ? "wait_bgsave" : "online") +
-             ",offset=" + std::to_string(peer.match_index.value));
+    append_field(out, "slave" + std::to_string(number++),
+                 "ip=" + address->host + ",port=" + std::to_string(address->port) +
+                     ",state=" + (peer.needs_snapshot ? "wait_bgsave" : "online") +
+                     ",offset=" + std::to_string(peer.match_index.value));
   }
 }
 
 // Appends the INFO section "keyspace". It counts only shards with a replica on this node.
-inline void append_keyspace(std::string& out, const Sources& node) {
+inline void append_keyspace_section(std::string& out, const NodeComponents& node) {
   std::map<std::uint32_t, DatabaseState> databases;
   for (const GroupId shard : node.cluster.routing().shards()) {
     if (!node.has_replica(shard)) continue;
     const Result<MachineState> state =
-        detail::read_state(node.storage.cached(shard), kDataStateKey);
+        detail::read_machine_state(node.storage.cached(shard), kMachineStateRowKey);
     if (!state) return;
     state->databases.for_each([&](std::uint32_t i, const DatabaseState&) {
       const DatabaseState counts = database_state_of(*state, i);
@@ -154,13 +155,13 @@ inline void append_keyspace(std::string& out, const Sources& node) {
   }
   for (const auto& [i, counts] : databases) {
     if (counts.key_count == 0) continue;
-    line(out, "db" + std::to_string(i),
-         "keys=" + std::to_string(counts.key_count) +
-             ",expires=" + std::to_string(counts.expiring_count) + ",avg_ttl=0");
+    append_field(out, "db" + std::to_string(i),
+                 "keys=" + std::to_string(counts.key_count) +
+                     ",expires=" + std::to_string(counts.expiring_count) + ",avg_ttl=0");
   }
 }
 
-inline std::uint64_t log_memory_bytes(const Sources& node) {
+inline std::uint64_t log_memory_bytes(const NodeComponents& node) {
   std::uint64_t size_bytes = 0;
   for (const auto& [group, replica] : node.groups.replicas()) {
     size_bytes += replica->raft().log().size_bytes();
@@ -169,96 +170,96 @@ inline std::uint64_t log_memory_bytes(const Sources& node) {
 }
 
 // Appends the INFO lines that show how storage.memory_mb is used.
-inline void append_memory(std::string& out, const Sources& node) {
+inline void append_memory_fields(std::string& out, const NodeComponents& node) {
   const StoreStats stats = node.storage.stats();
-  line(out, "mem_row_cache", stats.row_cache_bytes);
-  line(out, "mem_block_cache", stats.block_cache_bytes);
-  line(out, "mem_write_buffers", stats.write_buffers_bytes);
-  line(out, "mem_write_behind", stats.write_behind_bytes);
-  line(out, "mem_raft_log", log_memory_bytes(node));
+  append_field(out, "mem_row_cache", stats.row_cache_bytes);
+  append_field(out, "mem_block_cache", stats.block_cache_bytes);
+  append_field(out, "mem_write_buffers", stats.write_buffers_bytes);
+  append_field(out, "mem_write_behind", stats.write_behind_bytes);
+  append_field(out, "mem_raft_log", log_memory_bytes(node));
 }
 
 // Appends the lines about the disk to the INFO section "persistence".
-inline void append_store(std::string& out, const StoreStats& stats, bool disk_low) {
-  line(out, "store_size_bytes", stats.size_bytes);
-  line(out, "store_live_bytes", stats.live_bytes);
-  line(out, "store_dead_bytes", stats.dead_bytes);
-  line(out, "store_skipped_rows", stats.skipped_rows);
-  line(out, "store_free_disk_bytes", stats.free_disk_bytes);
-  line(out, "store_disk_low", disk_low ? 1 : 0);
-  line(out, "store_unsynced_age_ms", stats.unsynced_age_ms);
-  line(out, "store_batches", stats.batches);
-  line(out, "store_syncs", stats.syncs);
-  line(out, "store_written_rows", stats.written_rows);
-  line(out, "store_row_cache_bytes", stats.row_cache_bytes);
-  line(out, "store_log_cuts", stats.log_cuts);
-  line(out, "store_snapshots_built", stats.snapshots_built);
-  line(out, "store_snapshots_received", stats.snapshots_received);
-  line(out, "store_snapshots_installed", stats.snapshots_installed);
-  line(out, "store_last_snapshot_ms", stats.last_snapshot_build_ms);
+inline void append_storage_fields(std::string& out, const StoreStats& stats, bool disk_low) {
+  append_field(out, "store_size_bytes", stats.size_bytes);
+  append_field(out, "store_live_bytes", stats.live_bytes);
+  append_field(out, "store_dead_bytes", stats.dead_bytes);
+  append_field(out, "store_skipped_rows", stats.skipped_rows);
+  append_field(out, "store_free_disk_bytes", stats.free_disk_bytes);
+  append_field(out, "store_disk_low", disk_low ? 1 : 0);
+  append_field(out, "store_unsynced_age_ms", stats.unsynced_age_ms);
+  append_field(out, "store_batches", stats.log_write_batches);
+  append_field(out, "store_syncs", stats.wal_syncs);
+  append_field(out, "store_written_rows", stats.written_rows);
+  append_field(out, "store_row_cache_bytes", stats.row_cache_bytes);
+  append_field(out, "store_log_cuts", stats.log_compactions);
+  append_field(out, "store_snapshots_built", stats.snapshots_built);
+  append_field(out, "store_snapshots_received", stats.snapshots_received);
+  append_field(out, "store_snapshots_installed", stats.snapshots_installed);
+  append_field(out, "store_last_snapshot_ms", stats.last_snapshot_build_ms);
 }
 
 // Appends the INFO section "raft".
-inline void append_raft(std::string& out, const Sources& node) {
+inline void append_raft_section(std::string& out, const NodeComponents& node) {
   const Membership& membership = node.cluster.membership();
-  line(out, "raft_node_id", node.cluster.id().value);
-  line(out, "raft_cluster_id", membership.cluster_id());
-  line(out, "raft_cluster_version", version_text(membership.cluster_version()));
-  line(out, "raft_shards", node.cluster.routing().shards().size());
-  line(out, "raft_may_vote", node.cluster.may_vote() ? 1 : 0);
-  line(out, "raft_wiped", membership.was_wiped() ? 1 : 0);
-  line(out, "raft_forwarded_waiting", node.forwarding.pending_requests());
-  const Batching& batching = node.groups.batching();
-  line(out, "raft_short_of_cpu", batching.is_enabled() ? 1 : 0);
-  line(out, "raft_delayed_batches", batching.rounds());
+  append_field(out, "raft_node_id", node.cluster.id().value);
+  append_field(out, "raft_cluster_id", membership.cluster_id());
+  append_field(out, "raft_cluster_version", version_text(membership.cluster_version()));
+  append_field(out, "raft_shards", node.cluster.routing().shards().size());
+  append_field(out, "raft_may_vote", node.cluster.may_vote() ? 1 : 0);
+  append_field(out, "raft_wiped", membership.has_lost_own_data() ? 1 : 0);
+  append_field(out, "raft_forwarded_waiting", node.forwarding.pending_request_count());
+  const BatchingPolicy& batching = node.groups.batching_policy();
+  append_field(out, "raft_short_of_cpu", batching.is_enabled() ? 1 : 0);
+  append_field(out, "raft_delayed_batches", batching.delayed_rounds());
   for (const auto& [group, replica] : node.groups.replicas()) {
     if (!node.has_replica(group)) continue;
-    append_group(out, *replica, node.storage.log_stats(group), node.clock.now_ms());
-    line(out, "raft_group_" + std::to_string(group.value) + "_confirmed_index",
-         node.state_check.confirmed(group).value);
+    append_raft_group_fields(out, *replica, node.storage.log_stats(group), node.clock.now_ms());
+    append_field(out, "raft_group_" + std::to_string(group.value) + "_confirmed_index",
+                 node.divergence_detector.confirmed_index(group).value);
   }
-  line(out, "applied_steps", node.groups.sum(&Shard::applied_steps));
+  append_field(out, "applied_steps", node.groups.sum_over_shards(&Shard::total_work_steps));
 }
 
 // Returns the Unix time of the cluster's last backup, or 0 if there was none.
-inline std::uint64_t last_backup_secs(const Sources& node) {
+inline std::uint64_t last_backup_unix_secs(const NodeComponents& node) {
   const auto& record = node.cluster.membership().record();
   return record ? record->last_backup_ms / 1000 : 0;
 }
 
-inline void append_persistence(std::string& out, const Sources& node) {
+inline void append_persistence_section(std::string& out, const NodeComponents& node) {
   const bool restoring = std::ranges::any_of(node.groups.replicas(), [&](const auto& group) {
     return node.is_needed_by_clients(group.first) &&
            node.snapshot_exchange.is_restoring(group.first);
   });
-  line(out, "loading", restoring ? 1 : 0);
-  line(out, "last_backup_time", last_backup_secs(node));
-  append_store(out, node.storage.stats(), node.storage.disk_low());
-  const SaveStatus& save = node.save.status();
+  append_field(out, "loading", restoring ? 1 : 0);
+  append_field(out, "last_backup_time", last_backup_unix_secs(node));
+  append_storage_fields(out, node.storage.stats(), node.storage.disk_low());
+  const SaveStatus& save = node.background_save.status();
   const auto seconds = [](bool is_known, std::uint64_t took_ms) {
     return is_known ? std::to_string(took_ms / 1000) : "-1";
   };
-  line(out, "rdb_bgsave_in_progress", save.is_running ? 1 : 0);
-  line(out, "rdb_current_bgsave_time_sec",
-       seconds(save.is_running, node.clock.now_ms() - save.began_ms));
-  line(out, "rdb_last_bgsave_time_sec",
-       seconds(save.last_duration_ms.has_value(), save.last_duration_ms.value_or(0)));
-  line(out, "rdb_last_save_time", save.last_saved_at_secs);
-  line(out, "rdb_last_bgsave_status", save.problem.empty() ? "ok" : "err");
-  line(out, "aof_enabled", 1);  // the Raft log counts as an append-only file
+  append_field(out, "rdb_bgsave_in_progress", save.is_running ? 1 : 0);
+  append_field(out, "rdb_current_bgsave_time_sec",
+               seconds(save.is_running, node.clock.now_ms() - save.started_at_ms));
+  append_field(out, "rdb_last_bgsave_time_sec",
+               seconds(save.last_duration_ms.has_value(), save.last_duration_ms.value_or(0)));
+  append_field(out, "rdb_last_save_time", save.last_saved_at_secs);
+  append_field(out, "rdb_last_bgsave_status", save.last_error.empty() ? "ok" : "err");
+  append_field(out, "aof_enabled", 1);  // the Raft log counts as an append-only file
 }
 
 // Returns the shard's key count, size and write rate. If this node has no replica of the shard,
 // uses the values that another node has reported.
-inline ShardUsage usage_of(const Sources& node, GroupId shard) {
+inline ShardUsage shard_usage(const NodeComponents& node, GroupId shard) {
   if (!node.has_replica(shard)) return node.cluster.placement().reported_usage(shard);
-  const auto state = detail::read_state(node.storage.cached(shard), kDataStateKey);
+  const auto state = detail::read_machine_state(node.storage.cached(shard), kMachineStateRowKey);
   return {state ? state->key_count : 0, node.storage.size_bytes(shard),
           node.groups[shard].entries_per_sec()};
 }
 
 // Returns the status that the node sends to its peers.
-inline NodeStatus status_of(const Sources& node) {
+inline NodeStatus node_status_of(const NodeComponents& node) {
   NodeStatus status;
   status.disk_low = node.storage.disk_low();
   status.version = kVersion;
@@ -279,14 +280,14 @@ inline NodeStatus status_of(const Sources& node) {
     if (snapshot) group.snapshot_index = snapshot->snapshot.last_included_index;
     group.has_forgotten = raft.has_forgotten();
     group.restoring = node.snapshot_exchange.is_restoring(id);
-    node.groups.find(id)->add_to(group);
-    if (replica->is_placed() && raft.is_leader()) group.usage = usage_of(node, id);
+    node.groups.find(id)->fill_status(group);
+    if (replica->is_placed() && raft.is_leader()) group.usage = shard_usage(node, id);
   }
-  node.cluster.placement().add_to(status);
+  node.cluster.placement().add_shard_state_to(status);
   return status;
 }
 
-inline ClusterStatus cluster_status_of(const Sources& node) {
+inline ClusterStatus cluster_status_of(const NodeComponents& node) {
   const ClusterMember& cluster = node.cluster;
   ClusterStatus status;
   if (!cluster.membership().record()) return status;
@@ -298,7 +299,7 @@ inline ClusterStatus cluster_status_of(const Sources& node) {
     if (is_draining) entry.info.state = MemberState::kLeaving;
     entry.is_self = member == cluster.id();
     entry.connected = entry.is_self || cluster.is_connected(member);
-    if (entry.is_self) entry.status = status_of(node);
+    if (entry.is_self) entry.status = node_status_of(node);
     const PeerStatuses::StatusReport* report = cluster.peer_statuses().last_status_report(member);
     if (report == nullptr) continue;
     entry.status = report->status;
@@ -311,7 +312,7 @@ inline ClusterStatus cluster_status_of(const Sources& node) {
 inline Topology topology_of(const ClusterMember& cluster, const Config& config) {
   Topology topology;
   topology.self = cluster.id();
-  for (const auto& [member, addr] : cluster.membership().members()) {
+  for (const auto& [member, addr] : cluster.membership().member_addrs()) {
     ClusterNode node;
     node.id = member;
     if (const auto client = split_address(cluster.membership().client_addr(member))) {
@@ -324,30 +325,31 @@ inline Topology topology_of(const ClusterMember& cluster, const Config& config) 
     node.connected = cluster.is_connected(member);
     topology.nodes.push_back(std::move(node));
   }
-  cluster.placement().add_to(topology, config.client.on_follower != Config::OnFollower::kRedirect);
+  cluster.placement().add_shard_state_to(
+      topology, config.client.on_follower != Config::FollowerRequestPolicy::kRedirect);
   return topology;
 }
 
 // ---- Metrics ------------------------------------------------------------------------------------
 
-inline GroupMetrics group_metrics(const Sources& node, const Replica& replica) {
+inline GroupMetrics group_metrics(const NodeComponents& node, const Replica& replica) {
   const raft::Raft& raft = replica.raft();
   GroupMetrics group;
   group.id = replica.group();
   group.term = raft.current_term().value;
-  group.leads = raft.is_leader() ? 1 : 0;
+  group.is_leader = raft.is_leader() ? 1 : 0;
   group.has_leader = raft.leader() != NodeId{} ? 1 : 0;
   group.commit_index = raft.commit_index().value;
   group.applied_index = raft.last_applied().value;
   group.log_size_bytes = node.storage.log_stats(group.id).size_bytes;
   group.log_memory_bytes = raft.log().size_bytes();
-  group.pending_proposals = replica.pending_proposals();
-  group.failed_proposals = replica.failed_proposals();
-  group.leader_changes = replica.leader_changes();
+  group.pending_proposals = replica.pending_proposal_count();
+  group.failed_proposals = replica.failed_proposal_count();
+  group.leader_changes = replica.leader_change_count();
   if (const std::uint64_t now_ms = node.clock.now_ms(); raft.has_lease(now_ms)) {
     group.lease_left_ms = std::max(raft.lease_until_ms(), now_ms) - now_ms;
   }
-  if (group.id != kSystemGroup) group.keys = usage_of(node, group.id).keys;
+  if (group.id != kSystemGroup) group.keys = shard_usage(node, group.id).keys;
   return group;
 }
 
@@ -355,26 +357,26 @@ inline GroupMetrics group_metrics(const Sources& node, const Replica& replica) {
 // if this node reaches a majority.
 inline std::string why_no_majority(const ClusterMember& cluster, const Replica& replica) {
   const raft::Configuration& members = replica.raft().configuration();
-  if (cluster.reaches_majority(replica)) return {};
+  if (cluster.can_reach_majority(replica)) return {};
   std::string text = "no majority of group " + std::to_string(replica.group().value) + " answers";
   std::vector<NodeId> voters = members.voters;
   voters.insert(voters.end(), members.outgoing.begin(), members.outgoing.end());
   std::string_view separator = "; missing nodes: ";
   for (const NodeId voter : voters) {
-    if (cluster.reaches(voter)) continue;
+    if (cluster.can_reach(voter)) continue;
     text.append(separator).append(std::to_string(voter.value));
     separator = ", ";
   }
   for (const NodeId voter : voters) {
-    if (!cluster.reaches(voter) || !cluster.has_forgotten(voter, replica)) continue;
+    if (!cluster.can_reach(voter) || !cluster.has_lost_entries(voter, replica)) continue;
     text += "; node " + std::to_string(voter.value) + " has forgotten entries and must catch up";
   }
   return text;
 }
 
-inline std::string why_not_serving(const Sources& node, const Replica& replica) {
+inline std::string why_not_serving(const NodeComponents& node, const Replica& replica) {
   const std::string name = "group " + std::to_string(replica.group().value);
-  if (node.cluster.is_joining() || !node.cluster.routing().is_known())
+  if (node.cluster.is_joining() || !node.cluster.routing().has_shard_map())
     return "this node is joining the cluster";
   if (node.snapshot_exchange.is_restoring(replica.group())) {
     return "this node is restoring a snapshot of " + name;
@@ -385,9 +387,9 @@ inline std::string why_not_serving(const Sources& node, const Replica& replica) 
   if (replica.raft().leader() == NodeId{}) return name + " has no leader";
   // If a stalled shard has its own replica set, only its leader reports "not ready", so that the
   // other nodes keep serving their other shards.
-  if (replica.kind() == GroupKind::kData && node.groups[replica.group()].is_stalled() &&
+  if (replica.kind() == GroupKind::kData && node.groups[replica.group()].is_commit_stalled() &&
       (!replica.is_placed() || replica.raft().is_leader()) &&
-      node.cluster.reaches_majority(replica)) {
+      node.cluster.can_reach_majority(replica)) {
     return name + " can't commit its writes: check the disks of its nodes";
   }
   // Having a leader does not prove that the group can commit, so check for a majority. Members that
@@ -399,7 +401,7 @@ inline std::string why_not_serving(const Sources& node, const Replica& replica) 
 // Returns why it is not yet safe to stop another node after this node has started, or "" if it is
 // safe. Readiness depends on this, because a rolling update stops the next node once this node is
 // ready. If `must_reach_voters` is set, this node must also reach every voter that other nodes reach.
-inline std::string why_unsafe_to_stop_a_peer(const Sources& node, const Topology& topology,
+inline std::string why_unsafe_to_stop_a_peer(const NodeComponents& node, const Topology& topology,
                                              bool must_reach_voters) {
   const ClusterMember& cluster = node.cluster;
   const auto is_learner = [&](const auto& group) {
@@ -409,38 +411,38 @@ inline std::string why_unsafe_to_stop_a_peer(const Sources& node, const Topology
   if (node.config.cluster.auto_promote &&
       (!cluster.may_vote() || std::ranges::any_of(node.groups.replicas(), is_learner)))
     return "this node has no vote yet";
-  const std::vector<NodeId> voters = cluster.membership().roles().voters;
+  const std::vector<NodeId> voters = cluster.membership().desired_configuration().voters;
   for (const NodeId voter : voters) {
-    if (must_reach_voters && !cluster.reaches(voter) &&
-        cluster.placement().is_reached_by_any(voter))
+    if (must_reach_voters && !cluster.can_reach(voter) &&
+        cluster.placement().can_any_node_reach(voter))
       return "this node does not reach node " + std::to_string(voter.value) + " yet";
   }
   const std::size_t wanted =
       std::min<std::size_t>(voters.size(), cluster.routing().map().replication_factor);
   for (const ClusterShard& shard : topology.shards) {
-    if (shard.is_placed && shard.is_led && shard.replicas.size() < wanted)
+    if (shard.is_placed && shard.has_leader && shard.replicas.size() < wanted)
       return "shard " + std::to_string(shard.id.value) + " is still being copied";
   }
   return {};
 }
 
 // Lists the members that this node can't reach, such as "node 2 at 127.0.0.1:7380, node 3 at ...".
-inline std::string missing_members(const ClusterMember& cluster) {
+inline std::string format_unreachable_members(const ClusterMember& cluster) {
   std::string text;
-  for (const auto& [member, addr] : cluster.dialed()) {
-    if (cluster.reaches(member)) continue;
+  for (const auto& [member, addr] : cluster.peer_dial_addrs()) {
+    if (cluster.can_reach(member)) continue;
     text += (text.empty() ? "node " : ", node ") + std::to_string(member.value) + " at " + addr;
   }
   return text;
 }
 
 // Reports this node's state for INFO, metrics and status requests.
-class View final : public NodeView {
+class LiveNodeView final : public NodeView {
  public:
-  explicit View(const Sources& node) : node_(node) {}
+  explicit LiveNodeView(const NodeComponents& node) : node_(node) {}
 
   // Returns the node's components from which this view reads its data.
-  [[nodiscard]] const Sources& sources() const { return node_; }
+  [[nodiscard]] const NodeComponents& components() const { return node_; }
 
   void for_each_group(const std::function<void(GroupId, const raft::Raft&)>& visit) const override {
     for (const auto& [id, replica] : node_.groups.replicas()) {
@@ -452,25 +454,25 @@ class View final : public NodeView {
     return topology_of(node_.cluster, node_.config);
   }
   [[nodiscard]] ClusterStatus cluster_status() const override { return cluster_status_of(node_); }
-  [[nodiscard]] ShardUsage usage_of(GroupId group) const override {
-    return node_info::usage_of(node_, group);
+  [[nodiscard]] ShardUsage shard_usage(GroupId group) const override {
+    return node_info::shard_usage(node_, group);
   }
-  [[nodiscard]] std::optional<std::size_t> caught_up_replicas(GroupId group) const override {
-    return node_.groups[group].caught_up_replicas();
+  [[nodiscard]] std::optional<std::size_t> caught_up_replica_count(GroupId group) const override {
+    return node_.groups[group].caught_up_replica_count();
   }
-  void append_info(std::string_view section, std::string& out) const override {
-    if (section == "raft") return append_raft(out, node_);
+  void append_info_section(std::string_view section, std::string& out) const override {
+    if (section == "raft") return append_raft_section(out, node_);
     if (section == "clients")
-      return line(out, "cluster_connections", node_.cluster.connected_peer_count());
-    if (section == "memory") return append_memory(out, node_);
-    if (section == "replication") return append_replication(out, node_);
-    if (section == "persistence") return append_persistence(out, node_);
-    if (section == "keyspace") return append_keyspace(out, node_);
+      return append_field(out, "cluster_connections", node_.cluster.connected_peer_count());
+    if (section == "memory") return append_memory_fields(out, node_);
+    if (section == "replication") return append_replication_section(out, node_);
+    if (section == "persistence") return append_persistence_section(out, node_);
+    if (section == "keyspace") return append_keyspace_section(out, node_);
   }
   // Returns whether this node is the cluster's only member, and has yet to elect itself in a group
   // other than the SQL group.
   [[nodiscard]] bool is_starting_alone() const override {
-    return !node_.cluster.is_joining() && node_.cluster.membership().members().size() <= 1 &&
+    return !node_.cluster.is_joining() && node_.cluster.membership().member_addrs().size() <= 1 &&
            std::any_of(node_.groups.replicas().begin(), node_.groups.replicas().end(),
                        [](const auto& entry) {
                          return entry.second->kind() != GroupKind::kSql &&
@@ -487,24 +489,25 @@ class View final : public NodeView {
     return node_.cluster.placement().leader(group);
   }
   [[nodiscard]] std::uint64_t keys_expired() const override {
-    return node_.groups.sum(&Shard::keys_expired);
+    return node_.groups.sum_over_shards(&Shard::keys_expired);
   }
   // Describes what this node waits for before it can serve clients. Returns "" if it is ready.
-  [[nodiscard]] std::string waits_for() const override {
+  [[nodiscard]] std::string startup_wait_reason() const override {
     const ClusterMember& cluster = node_.cluster;
-    if (cluster.is_joining()) return cluster.joining()->waits_for();
+    if (cluster.is_joining()) return cluster.join_attempt()->wait_reason();
     const auto lacks_leader = [&](const auto& group) {
       return group.second->kind() != GroupKind::kSql &&
              cluster.placement().leader(group.first) == NodeId{};
     };
     if (std::ranges::any_of(node_.groups.replicas(), lacks_leader)) {
-      const std::string missing = missing_members(cluster);
-      const bool has_majority = cluster.reaches_majority(*node_.groups.replicas().at(kSystemGroup));
+      const std::string missing = format_unreachable_members(cluster);
+      const bool has_majority =
+          cluster.can_reach_majority(*node_.groups.replicas().at(kSystemGroup));
       return has_majority || missing.empty() ? "an election" : "a majority; missing: " + missing;
     }
-    const auto state = cluster.membership().state(cluster.id());
+    const auto state = cluster.membership().member_state(cluster.id());
     const bool is_new = state ? *state == MemberState::kJoining && node_.config.cluster.auto_promote
-                              : node_.storage.identity().origin.joins();
+                              : node_.storage.identity().origin.has_join_address();
     const bool is_behind = std::ranges::any_of(node_.groups.replicas(), [&](const auto& group) {
       return node_.is_needed_by_clients(group.first) &&
              !why_not_serving(node_, *group.second).empty();
@@ -520,7 +523,7 @@ class View final : public NodeView {
     const Topology topology = topology_of(node_.cluster, node_.config);
     metrics.shards = topology.shards.size();
     metrics.shards_with_leader =
-        static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::is_led));
+        static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::has_leader));
     for (const auto& [id, replica] : node_.groups.replicas()) {
       if (!node_.is_needed_by_clients(id)) continue;
       metrics.groups.push_back(group_metrics(node_, *replica));
@@ -530,34 +533,34 @@ class View final : public NodeView {
       if (replica->is_placed() && is_leaderless && metrics.shards_with_leader > 0) continue;
       if (id != kSystemGroup) {
         const Shard& shard = node_.groups[id];
-        metrics.behind_ms = std::max(metrics.behind_ms, shard.behind_ms());
+        metrics.apply_lag_ms = std::max(metrics.apply_lag_ms, shard.apply_lag_ms());
         metrics.entries_behind += shard.known_commit_index() - shard.raft().last_applied();
       }
       if (metrics.no_majority_reason.empty()) {
         metrics.no_majority_reason = why_no_majority(node_.cluster, *replica);
       }
-      if (metrics.not_serving.empty()) {
-        metrics.not_serving = why_not_serving(node_, *replica);
+      if (metrics.not_serving_reason.empty()) {
+        metrics.not_serving_reason = why_not_serving(node_, *replica);
       }
     }
-    if (metrics.not_serving.empty() && !has_been_ready_) {
-      metrics.not_serving =
+    if (metrics.not_serving_reason.empty() && !has_been_ready_) {
+      metrics.not_serving_reason =
           why_unsafe_to_stop_a_peer(node_, topology, node_.clock.now_ms() < peer_wait_deadline_ms_);
-      has_been_ready_ = metrics.not_serving.empty();
+      has_been_ready_ = metrics.not_serving_reason.empty();
     }
     metrics.members = topology.nodes.size();
     metrics.moves = topology.moves;
-    metrics.last_backup_secs = last_backup_secs(node_);
+    metrics.last_backup_unix_secs = last_backup_unix_secs(node_);
     for (const Shard* shard : node_.groups.shards())
-      metrics.prepared_transactions += shard->guard().current()->prepared.size();
+      metrics.prepared_transactions += shard->access_state().current()->prepared.size();
     metrics.reachable_members = static_cast<std::size_t>(std::ranges::count_if(
         topology.nodes,
-        [&](const ClusterNode& member) { return node_.cluster.reaches(member.id); }));
-    metrics.keys_expired = node_.groups.sum(&Shard::keys_expired);
-    metrics.state_differences = node_.state_check.differences();
+        [&](const ClusterNode& member) { return node_.cluster.can_reach(member.id); }));
+    metrics.keys_expired = node_.groups.sum_over_shards(&Shard::keys_expired);
+    metrics.state_differences = node_.divergence_detector.difference_count();
     metrics.store = node_.storage.stats();
     metrics.disk_low = node_.storage.disk_low();
-    metrics.round_trips = node_.round_trips.times();
+    metrics.round_trips = node_.round_trips.histograms_by_peer();
     return metrics;
   }
   [[nodiscard]] std::uint64_t data_memory_bytes() const override {
@@ -567,7 +570,7 @@ class View final : public NodeView {
   }
 
  private:
-  const Sources node_;
+  const NodeComponents node_;
   // Until this deadline, the node reports "not ready" if it can't reach a voter that other nodes
   // reach. The wait is two minutes, so that cached DNS records can expire.
   const std::uint64_t peer_wait_deadline_ms_ = node_.clock.now_ms() + 120'000;

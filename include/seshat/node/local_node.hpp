@@ -32,7 +32,7 @@
 namespace seshat {
 
 // The shortest interval between ticks, used for example during elections.
-inline constexpr std::uint64_t kTickIntervalMs = 25;
+inline constexpr std::uint64_t kMinTickIntervalMs = 25;
 
 // Whether a node is shutting down or has had a fatal error.
 struct NodeLifecycle {
@@ -49,7 +49,7 @@ class NodeView {
   // Returns whether this node is the only member and is about to elect itself.
   [[nodiscard]] virtual bool is_starting_alone() const = 0;
   // Describes what this node waits for before it can serve clients. Returns "" if it is ready.
-  [[nodiscard]] virtual std::string waits_for() const = 0;
+  [[nodiscard]] virtual std::string startup_wait_reason() const = 0;
   // Returns whether this node seems partitioned from the cluster: it has known no leader of the
   // system group for five election timeouts.
   [[nodiscard]] virtual bool is_partitioned() const = 0;
@@ -59,13 +59,13 @@ class NodeView {
   [[nodiscard]] virtual Topology topology() const = 0;
   [[nodiscard]] virtual ClusterStatus cluster_status() const = 0;
   // Returns the shard's key count, data size and write rate.
-  [[nodiscard]] virtual ShardUsage usage_of(GroupId shard) const = 0;
+  [[nodiscard]] virtual ShardUsage shard_usage(GroupId shard) const = 0;
   // Returns how many other voters have all committed entries of the group. Returns nullopt if this
   // node is not the group's leader.
-  [[nodiscard]] virtual std::optional<std::size_t> caught_up_replicas(GroupId group) const = 0;
+  [[nodiscard]] virtual std::optional<std::size_t> caught_up_replica_count(GroupId group) const = 0;
   // Returns how many expired keys this node has removed as the leader.
   [[nodiscard]] virtual std::uint64_t keys_expired() const = 0;
-  virtual void append_info(std::string_view section, std::string& out) const = 0;
+  virtual void append_info_section(std::string_view section, std::string& out) const = 0;
   [[nodiscard]] virtual NodeMetrics metrics() const = 0;
   // Returns the memory used by caches, write buffers and Raft logs.
   [[nodiscard]] virtual std::uint64_t data_memory_bytes() const = 0;
@@ -76,7 +76,7 @@ class NodeView {
 // The interface through which the server and the event loop use this process's Node.
 class LocalNode {
  public:
-  // Callbacks that notify the event loop. The node calls one of them when drain() has work.
+  // Callbacks that notify the event loop. The node calls one of them when process_events() has work.
   struct Callbacks {
     std::function<void()> wake;  // wakes the event loop from any thread; must not block
     // Called instead of wake() on a thread that can run an iteration of the event loop itself.
@@ -96,12 +96,12 @@ class LocalNode {
   // Returns the time until the next tick() is due. The interval is long while the node is idle.
   [[nodiscard]] virtual std::uint64_t tick_interval_ms() const = 0;
   // Handles all queued events from the storage and from other nodes.
-  virtual void drain() = 0;
+  virtual void process_events() = 0;
   // Passes the output of this event loop iteration to the disk and the network.
-  virtual void end_iteration() = 0;
+  virtual void end_loop_iteration() = 0;
   // Sets whether the machine is short of CPU time. If it is, writes are delayed to form batches.
-  virtual void set_short_of_cpu(bool is_short) = 0;
-  // Returns the time by which end_iteration() must be called to send delayed proposals, if any.
+  virtual void set_cpu_saturated(bool is_short) = 0;
+  // Returns the time by which end_loop_iteration() must be called to send delayed proposals, if any.
   [[nodiscard]] virtual std::optional<std::chrono::steady_clock::time_point> batch_deadline()
       const = 0;
   // Ends the pauses of client requests that are no longer needed, for example because the log has
@@ -117,38 +117,39 @@ class LocalNode {
   [[nodiscard]] virtual sql::Group* sql_group() = 0;
 
   // ---- publish/subscribe
-  [[nodiscard]] virtual Publishing& publishing() = 0;
+  [[nodiscard]] virtual PubSubRelay& publishing() = 0;
   // Sets which keyspace notifications this node's subscribers get.
   virtual void set_key_event_classes(KeyEventClasses classes) = 0;
 
   // ---- operators
   // Returns the recorder that times the steps of log entries and traced requests.
-  [[nodiscard]] virtual RaftRecorder& recorder() = 0;
-  // Replaces the credentials for peer connections; see Network::set_security.
-  virtual void set_security(PeerSecurity security) = 0;
+  [[nodiscard]] virtual RaftRecorder& raft_recorder() = 0;
+  // Replaces the credentials for peer connections; see Network::set_peer_security.
+  virtual void set_peer_security(PeerSecurity security) = 0;
   // Applies new values of limits.max_steps_per_write and limits.max_memory_per_write_mb.
   virtual void set_write_limits(const Config::Limits& limits) = 0;
   // Sets the rate limit for moving keys between shards. With 0, the rate adapts to client latency
   // (cluster/move_pace.hpp). `latencies` returns the histogram of all requests so far.
-  virtual void pace_moves(std::uint64_t mb_per_sec, std::function<Histogram()> latencies) = 0;
+  virtual void set_move_rate_limit(std::uint64_t mb_per_sec,
+                                   std::function<Histogram()> latencies) = 0;
   // Sets cluster.dial: the addresses to dial instead of those that members advertise.
-  virtual void set_dial(const config::DialOverrides& dial) = 0;
+  virtual void set_dial_overrides(const config::DialOverrides& dial) = 0;
 
   // ---- stopping
   // Begins a graceful shutdown: refuses new proposals, and transfers leadership once the pending
   // proposals are complete.
   virtual void begin_shutdown() = 0;
   // Returns whether the graceful shutdown has finished its work, so that the node can stop.
-  [[nodiscard]] virtual bool may_stop() const = 0;
+  [[nodiscard]] virtual bool is_ready_to_stop() const = 0;
   // Fails all requests that wait for the disk or for other nodes. Writes fail as "outcome unknown".
-  virtual void refuse_waiting() = 0;
+  virtual void fail_pending_requests() = 0;
   // Returns the node's fatal error, if any, such as a failed disk. The process must then exit.
   [[nodiscard]] virtual const std::optional<std::string>& failure() const = 0;
   // Returns whether this node was removed from its cluster and can stop.
   [[nodiscard]] virtual bool was_removed() const = 0;
 
   // Starts a BGSAVE. No other BGSAVE may be running.
-  virtual void begin_save() = 0;
+  virtual void start_background_save() = 0;
   [[nodiscard]] virtual const SaveStatus& save_status() const = 0;
 };
 

@@ -34,11 +34,11 @@ class LockQueue {
  public:
   using AppendToLog = std::function<Index(Operation, Waiter&)>;
 
-  LockQueue(const SharedGuard& guard, const Clock& clock, AppendToLog append)
-      : guard_(guard), clock_(clock), append_to_log_(std::move(append)) {}
+  LockQueue(const PublishedAccessState& guard, const Clock& clock, AppendToLog append)
+      : access_state_(guard), clock_(clock), append_to_log_(std::move(append)) {}
 
   // Returns whether `operation` must be proposed through this queue.
-  [[nodiscard]] static bool applies_to(const Operation& operation) {
+  [[nodiscard]] static bool is_required_for(const Operation& operation) {
     return operation.awaits_locks || is_commit_step(operation.type);
   }
   [[nodiscard]] bool is_idle() const { return queue_.empty() && unapplied_lock_entries_.empty(); }
@@ -46,23 +46,24 @@ class LockQueue {
   // Appends the operation to the log if its keys are neither locked nor moving, and returns its log
   // index. Returns 0 if the operation was queued or refused.
   Index propose(Operation operation, Waiter& waiter) {
-    const std::optional<MoveStep> move_step = move_step_of(operation);
+    const std::optional<MoveStep> move_step = decode_move_step(operation);
     QueuedOperation next{
         move_step ? read_write_set_of(move_step->keys) : read_write_set_of(operation),
-        commit_step_of(operation),
+        decode_commit_step(operation),
         move_step.has_value(),
         operation.routing_epoch,
         &waiter,
         clock_.now_ms() + kMaxWaitMs};
-    const Guard::Verdict verdict = check(next, queue_.end());
-    if (verdict == Guard::Verdict::kFree) return append(std::move(operation), next);
+    const ShardAccessState::Admission verdict = check_key_access(next, queue_.end());
+    if (verdict == ShardAccessState::Admission::kAllowed)
+      return append_to_log(std::move(operation), next);
     next.operation = codec::encode(operation);
-    const bool waits = verdict == Guard::Verdict::kWait && operation.awaits_locks &&
+    const bool waits = verdict == ShardAccessState::Admission::kWait && operation.awaits_locks &&
                        queue_.size() < kMaxQueuedOperations;
     if (waits) {
       queue_.push_back(std::move(next));
     } else {
-      refuse(next);
+      reply_with_retry(next);
     }
     return {};
   }
@@ -73,14 +74,14 @@ class LockQueue {
     if (!leads) {
       unapplied_lock_entries_.clear();
       for (QueuedOperation& each : std::exchange(queue_, {}))
-        each.take_waiter().failed(Refusal::kNotLeader);
+        each.take_waiter().on_failed(Refusal::kNotLeader);
       return;
     }
     for (; !unapplied_lock_entries_.empty() && unapplied_lock_entries_.front().index <= applied;
          unapplied_lock_entries_.pop_front())
       have_locks_changed_ = true;
-    const std::uint64_t version = guard_.current()->version;
-    const bool is_due = std::exchange(last_guard_version_, version) != version ||
+    const std::uint64_t version = access_state_.current()->version;
+    const bool is_due = std::exchange(last_access_state_version_, version) != version ||
                         (!queue_.empty() && queue_.front().deadline_ms <= clock_.now_ms());
     if (std::exchange(have_locks_changed_, false) || is_due) process_queue();
   }
@@ -107,27 +108,29 @@ class LockQueue {
   };
   using Queue = std::list<QueuedOperation>;
 
-  // Returns whether the operation `next`, queued at `position`, can run (kFree), must wait (kWait)
+  // Returns whether the operation `next`, queued at `position`, can run (kAllowed), must wait (kWait)
   // or must be retried from the start (kMoved). The prepare step of a two-phase commit never
   // overtakes earlier operations that wait for the same locks.
-  [[nodiscard]] Guard::Verdict check(QueuedOperation& next, Queue::iterator position) const {
-    const Guard& guard = *guard_.current();
-    const Guard::Verdict verdict =
-        next.is_move_step ? Guard::Verdict::kFree
+  [[nodiscard]] ShardAccessState::Admission check_key_access(QueuedOperation& next,
+                                                             Queue::iterator position) const {
+    const ShardAccessState& guard = *access_state_.current();
+    const ShardAccessState::Admission verdict =
+        next.is_move_step ? ShardAccessState::Admission::kAllowed
                           : guard.check_ownership(next.read_write_set, next.routing_epoch);
     next.waits_for_lock = false;
     // A transaction over all shards must not wait for a move of keys. It would keep the move's
     // target shard locked, which blocks the move.
-    if (verdict == Guard::Verdict::kWait && next.step && next.step->is_broadcast)
-      return Guard::Verdict::kMoved;
-    if (verdict != Guard::Verdict::kFree) return verdict;
+    if (verdict == ShardAccessState::Admission::kWait && next.step && next.step->is_broadcast)
+      return ShardAccessState::Admission::kMoved;
+    if (verdict != ShardAccessState::Admission::kAllowed) return verdict;
     bool gives_up = false;
     const auto check_conflict = [&](const ReadWriteSet& read_write_set, const CommitStep* other) {
       if (!read_write_set.conflicts_with(next.read_write_set) ||
           (other != nullptr && has_pending_unlock(other->id)))
         return;
       next.waits_for_lock = true;
-      gives_up = gives_up || (other != nullptr && next.step && outranks(*other, *next.step));
+      gives_up =
+          gives_up || (other != nullptr && next.step && has_higher_priority(*other, *next.step));
     };
     for (const OpenTransaction& other : unapplied_lock_entries_)
       check_conflict(other.locks, &other.step);
@@ -137,13 +140,14 @@ class LockQueue {
       if (other->waits_for_lock)
         check_conflict(other->read_write_set, other->step ? &*other->step : nullptr);
     }
-    if (gives_up) return Guard::Verdict::kMoved;
-    return next.waits_for_lock ? Guard::Verdict::kWait : Guard::Verdict::kFree;
+    if (gives_up) return ShardAccessState::Admission::kMoved;
+    return next.waits_for_lock ? ShardAccessState::Admission::kWait
+                               : ShardAccessState::Admission::kAllowed;
   }
 
   // Returns whether transaction `one` has priority over `other` in a lock conflict. The higher rank
   // wins, then the lower id. Rank 0 never wins.
-  [[nodiscard]] static bool outranks(const CommitStep& one, const CommitStep& other) {
+  [[nodiscard]] static bool has_higher_priority(const CommitStep& one, const CommitStep& other) {
     return one.rank != 0 && std::tie(one.rank, other.id) > std::tie(other.rank, one.id);
   }
 
@@ -155,7 +159,7 @@ class LockQueue {
   }
   // Appends the operation to the Raft log, and returns its index, or 0 if it was refused. Remembers
   // entries that take or release locks until they are applied.
-  Index append(Operation operation, QueuedOperation& next) {
+  Index append_to_log(Operation operation, QueuedOperation& next) {
     const Index index = append_to_log_(std::move(operation), next.take_waiter());
     if (index == Index{} || !next.step || next.step->kind > CommitStep::Kind::kFinish) return index;
     have_locks_changed_ = have_locks_changed_ || next.step->kind == CommitStep::Kind::kFinish;
@@ -163,35 +167,35 @@ class LockQueue {
     return index;
   }
   // Returns a queued operation to its proposer, unexecuted, with the outcome kRetry.
-  static void refuse(QueuedOperation& next) {
-    next.take_waiter().done({Outcome::Kind::kRetry, 0, std::move(next.operation)});
+  static void reply_with_retry(QueuedOperation& next) {
+    next.take_waiter().on_done({Outcome::Kind::kRetry, 0, std::move(next.operation)});
   }
   // Appends each queued operation that can run now, and refuses those that must be retried or have
   // timed out. The operations' callbacks may add to the queue during the loop.
   void process_queue() {
     for (auto at = queue_.begin(); at != queue_.end();) {
-      const Guard::Verdict verdict = check(*at, at);
-      if (verdict == Guard::Verdict::kWait && clock_.now_ms() < at->deadline_ms) {
+      const ShardAccessState::Admission verdict = check_key_access(*at, at);
+      if (verdict == ShardAccessState::Admission::kWait && clock_.now_ms() < at->deadline_ms) {
         ++at;
         continue;
       }
       QueuedOperation next = std::move(*at);
       at = queue_.erase(at);
-      if (verdict == Guard::Verdict::kFree) {
-        append(*codec::decode_operation(next.operation), next);
+      if (verdict == ShardAccessState::Admission::kAllowed) {
+        append_to_log(*codec::decode_operation(next.operation), next);
       } else {
-        refuse(next);
+        reply_with_retry(next);
       }
     }
   }
 
-  const SharedGuard& guard_;  // the shard's current locks and key ownership
+  const PublishedAccessState& access_state_;  // the shard's current locks and key ownership
   const Clock& clock_;
   const AppendToLog append_to_log_;
   Queue queue_;
   std::deque<OpenTransaction>
-      unapplied_lock_entries_;            // unapplied log entries that lock or unlock keys
-  std::uint64_t last_guard_version_ = 0;  // version of `guard_` at the last update()
+      unapplied_lock_entries_;                   // unapplied log entries that lock or unlock keys
+  std::uint64_t last_access_state_version_ = 0;  // version of `access_state_` at the last update()
   bool have_locks_changed_ = false;
 };
 

@@ -25,7 +25,7 @@ namespace seshat {
 struct GroupMetrics {
   GroupId id;
   std::uint64_t term = 0;
-  std::uint64_t leads = 0;       // 1 if this node is the group's leader, else 0
+  std::uint64_t is_leader = 0;   // 1 if this node is the group's leader, else 0
   std::uint64_t has_leader = 0;  // 1 if this node knows the group's leader, else 0
   std::uint64_t commit_index = 0;
   std::uint64_t applied_index = 0;
@@ -41,7 +41,7 @@ struct GroupMetrics {
   void add(const GroupMetrics& other) {
     term = std::max(term, other.term);
     for (const auto value :
-         {&GroupMetrics::leads, &GroupMetrics::has_leader, &GroupMetrics::commit_index,
+         {&GroupMetrics::is_leader, &GroupMetrics::has_leader, &GroupMetrics::commit_index,
           &GroupMetrics::applied_index, &GroupMetrics::log_size_bytes,
           &GroupMetrics::log_memory_bytes, &GroupMetrics::pending_proposals,
           &GroupMetrics::failed_proposals, &GroupMetrics::leader_changes, &GroupMetrics::keys}) {
@@ -67,24 +67,24 @@ struct NodeMetrics {
   std::map<NodeId, Histogram> round_trips;
   StoreStats store;
   bool disk_low = false;
-  std::uint64_t last_backup_secs = 0;  // Unix time of the last backup; 0 if there was none
+  std::uint64_t last_backup_unix_secs = 0;  // Unix time of the last backup; 0 if there was none
 
   // The health probes in admin/pages.hpp use the remaining fields.
   std::string
-      no_majority_reason;   // why some group has no reachable majority; empty if all have one
-  std::string not_serving;  // why this node can't serve or redirect clients; empty if it can
+      no_majority_reason;  // why some group has no reachable majority; empty if all have one
+  std::string not_serving_reason;  // why this node can't serve or redirect clients; empty if it can
   std::uint64_t entries_behind = 0;  // committed entries not applied yet, summed over the shards
-  std::uint64_t behind_ms = 0;       // delay from commit to apply in the slowest shard
+  std::uint64_t apply_lag_ms = 0;    // delay from commit to apply in the slowest shard
 };
 
 namespace node_info {
 
 // Appends the line "key:value" to the text of INFO.
-inline void line(std::string& out, std::string_view key, std::string_view value) {
+inline void append_field(std::string& out, std::string_view key, std::string_view value) {
   out.append(key).append(":").append(value).append("\r\n");
 }
-inline void line(std::string& out, std::string_view key, std::uint64_t value) {
-  line(out, key, std::to_string(value));
+inline void append_field(std::string& out, std::string_view key, std::uint64_t value) {
+  append_field(out, key, std::to_string(value));
 }
 
 }  // namespace node_info

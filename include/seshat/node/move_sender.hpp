@@ -43,7 +43,7 @@ class MoveHost {
   // Returns the counters of client traffic, to which a move adapts its rate.
   [[nodiscard]] virtual ClientActivity client_activity() const = 0;
   // Returns the rate limit for moves (cluster.move_mb_per_sec). 0 means that the rate adapts.
-  [[nodiscard]] virtual std::uint64_t mb_per_sec() const = 0;
+  [[nodiscard]] virtual std::uint64_t rate_limit_mb_per_sec() const = 0;
   // Returns whether the system group has a known leader.
   [[nodiscard]] virtual bool has_cluster_leader() const = 0;
   // Returns the disk space that a move may use on each of a majority of the shard's replicas.
@@ -52,9 +52,9 @@ class MoveHost {
   // The next four functions act on this node's replica of the shard.
   [[nodiscard]] virtual std::uint64_t estimate_bytes(GroupId shard, const KeySet& keys) const = 0;
   // Returns the object that records changes to the moving keys while they are copied.
-  [[nodiscard]] virtual ChangeRecorder& recorder(GroupId shard) = 0;
+  [[nodiscard]] virtual ChangeRecorder& change_recorder(GroupId shard) = 0;
   // Returns the index of the last applied log entry.
-  [[nodiscard]] virtual Index applied(GroupId shard) const = 0;
+  [[nodiscard]] virtual Index applied_index(GroupId shard) const = 0;
   // Asks the local replica of `shard` to catch up with its leader. Does not wait.
   virtual void catch_up(GroupId shard) = 0;
 
@@ -84,13 +84,13 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   virtual ~MoveTask() = default;
 
   // Returns the number that identifies this task's move.
-  [[nodiscard]] std::uint64_t move() const { return move_number_; }
-  void stop() { has_ended_ = true; }
+  [[nodiscard]] std::uint64_t move_number() const { return move_number_; }
+  void stop() { is_stopped_ = true; }
   // Proposes the task's next log entry, or retries the current entry. Does nothing while the task
   // is busy, paused or stopped, so the owner must call this function repeatedly.
-  void run() {
-    if (is_busy_ || has_ended_ || now_ms() < paused_until_ms_) return;
-    pending_step_.empty() ? advance() : propose();
+  void run_next_step() {
+    if (is_busy_ || is_stopped_ || now_ms() < paused_until_ms_) return;
+    pending_step_.empty() ? advance() : propose_pending_step();
   }
 
  protected:
@@ -106,17 +106,17 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   void pause_for_ms(std::uint64_t ms) { paused_until_ms_ = now_ms() + ms; }
   // Returns the record of which keys `shard` owns.
   [[nodiscard]] const Ownership& ownership(GroupId shard) const {
-    return *store_.guard(shard).current()->ownership;
+    return *store_.access_state(shard).current()->ownership;
   }
   // Proposes `step` to the log of `shard`. The previous step must have completed.
-  void send(GroupId shard, MoveStep step) {
+  void propose_step(GroupId shard, MoveStep step) {
     raft::require(!is_busy_ && pending_step_.empty(), "a move has two steps under way");
     step.move = move_number_;
-    shard_ = shard;
+    pending_step_shard_ = shard;
     step_awaits_locks_ = step.kind == Kind::kClose || step.kind == Kind::kComplete;
     pending_step_ = protobuf::encode<proto::MoveStep>(step);
-    pace_.count_bytes(pending_step_.size());
-    propose();
+    rate_limiter_.record_sent_bytes(pending_step_.size());
+    propose_pending_step();
   }
   // Removes as many rows from the front of `rows` as fit into one log entry, and encodes them.
   [[nodiscard]] std::string take_encoded_rows(MovedRows& rows) const {
@@ -129,21 +129,23 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   }
   // Runs `work` on a storage thread with the shard's data, and then resumes the task. `work`
   // returns false on a read error.
-  void read(GroupId shard, DiskRead how, std::function<bool(const OrderedMap&)> work) {
+  void read_in_background(GroupId shard, DiskReadKind how,
+                          std::function<bool(const OrderedMap&)> work) {
     is_busy_ = true;
     store_.read_from_disk(
         shard, how, [self = shared_from_this(), work = std::move(work)](const OrderedMap& map) {
           self->store_.post([self, ok = work(map)] {
             self->has_read_failed_ = !ok;
             self->is_busy_ = false;
-            self->run();
+            self->run_next_step();
           });
         });
   }
-  // Returns whether the rate limit delays the next batch of rows. If `mb_per_sec` is 0, the limit
+  // Returns whether the rate limit delays the next batch of rows. If `rate_limit_mb_per_sec` is 0, the limit
   // adapts to client latency.
   [[nodiscard]] bool is_rate_limited(std::uint64_t mb_per_sec) {
-    return pace_.must_pause(now_ms(), mb_per_sec, [this] { return host_.client_activity(); });
+    return rate_limiter_.must_pause(now_ms(), mb_per_sec,
+                                    [this] { return host_.client_activity(); });
   }
 
   ReplicatedStore& store_;
@@ -155,21 +157,21 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
  private:
   // Proposes `pending_step_` to the shard's log. Retries after a pause if on_outcome() returns
   // false.
-  void propose() {
+  void propose_pending_step() {
     constexpr std::uint64_t kRetryDelayMs = 50;
-    if (store_.replica_number(shard_) != 0) pace_.count_own_entry();
+    if (store_.replica_generation(pending_step_shard_) != 0) rate_limiter_.record_move_entry();
     is_busy_ = true;
     Waiter& waiter = waiters_.add([self = shared_from_this()](const Outcome* outcome) {
       self->is_busy_ = false;
-      if (self->has_ended_) return;
-      if (self->on_outcome(self->shard_, outcome)) {
+      if (self->is_stopped_) return;
+      if (self->on_outcome(self->pending_step_shard_, outcome)) {
         self->pending_step_.clear();
       } else {
         self->pause_for_ms(kRetryDelayMs);
       }
-      self->run();
+      self->run_next_step();
     });
-    (void)store_.propose(shard_,
+    (void)store_.propose(pending_step_shard_,
                          {.type = OperationType::kMoveStep,
                           .arguments = {pending_step_},
                           .awaits_locks = step_awaits_locks_},
@@ -178,16 +180,16 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
 
   const std::uint64_t move_number_;
   // The shard to which `pending_step_` is proposed.
-  GroupId shard_;
+  GroupId pending_step_shard_;
   std::string pending_step_;  // the encoded MoveStep that is being proposed; empty if there is none
   // Whether the leader may delay `pending_step_` until key locks are released.
   bool step_awaits_locks_ = false;
   // Whether a proposal or a disk read is in flight.
   bool is_busy_ = false;
-  bool has_ended_ = false;
+  bool is_stopped_ = false;
   std::uint64_t paused_until_ms_ = 0;
   // Decides when to pause the sending of keys, so that clients are not slowed too much.
-  MovePace pace_;
+  MoveThrottle rate_limiter_;
 };
 
 // Copies the keys of one move from the source shard to the target shard, while clients use them.
@@ -199,26 +201,29 @@ class MoveSender final : public MoveTask {
       : MoveTask(environment, move.number),
         plan_(move),
         process_token_(token),
-        change_recorder_(host_.recorder(move.from)),
-        is_target_new_(move.to != kFirstDataGroup && !store_.routing().find(move.to)->has_keys()) {
-    change_recorder_.record(move.number);
+        change_recorder_(host_.change_recorder(move.from)),
+        is_target_new_(move.to != kFirstDataGroup &&
+                       !store_.routing().find_group(move.to)->has_keys()) {
+    change_recorder_.set_recorded_move(move.number);
   }
 
   [[nodiscard]] const MoveReport& report() const { return report_; }
   // Stops recording the writes to the moving keys.
-  void stop_recording() { change_recorder_.record(0); }
+  void stop_recording() { change_recorder_.set_recorded_move(0); }
   // Fails the move if it is stuck or its sender has restarted. Call it every tick.
-  void check_progress() {
+  void fail_if_stuck() {
     constexpr std::uint64_t kMaxKeysBlockedMs = 2'000;
     constexpr std::uint64_t kMaxStuckMs = 10'000;
     const Ownership& own = ownership(plan_.from);
-    if (own.move == move() && own.token != process_token_) return fail("its sender has restarted");
+    if (own.move == move_number() && own.token != process_token_)
+      return fail("its sender has restarted");
     const std::uint64_t stuck_ms = now_ms() - last_progress_ms_;
-    const bool may_be_closed =
-        moving_keys_state_ != KeysState::kOpen || (own.move == move() && own.is_closed);
+    const bool may_be_closed = moving_keys_state_ != MovingKeysState::kOpen ||
+                               (own.move == move_number() && own.is_closed);
     if (may_be_closed && stuck_ms > kMaxKeysBlockedMs)
       return fail("a shard or its sender's disk did not answer in time");
-    if (stuck_ms > kMaxStuckMs && store_.leads(plan_.from) == false) fail("its sender was stuck");
+    if (stuck_ms > kMaxStuckMs && store_.is_leader_of(plan_.from) == false)
+      fail("its sender was stuck");
   }
 
  private:
@@ -233,65 +238,69 @@ class MoveSender final : public MoveTask {
 
   // The state of the moving keys, as last proposed: open to clients, closed (their requests wait),
   // or completely copied to the target shard.
-  enum class KeysState : std::uint8_t { kOpen, kClosed, kComplete };
+  enum class MovingKeysState : std::uint8_t { kOpen, kBlocked, kComplete };
 
   void advance() override {
-    if (const std::string_view why = why_failed(); !why.empty()) return fail(why);
+    if (const std::string_view why = failure_reason(); !why.empty()) return fail(why);
     // Before the move starts, wait for disk space on the target. The size estimate is rough, so
     // only half of it is required.
     if (last_sequence_by_shard_[plan_.to] == 0 &&
         pause_for_disk_space(host_.estimate_bytes(plan_.from, plan_.keys) / 2))
       return;
     if (last_sequence_by_shard_[plan_.to] == 0)
-      return send_next(plan_.to, {.kind = Kind::kReceive,
-                                  .keys = plan_.keys,
-                                  .target = plan_.to,
-                                  .is_new_shard = is_target_new_});
+      return propose_sequenced_step(plan_.to, {.kind = Kind::kReceive,
+                                               .keys = plan_.keys,
+                                               .target = plan_.to,
+                                               .is_new_shard = is_target_new_});
     if (last_sequence_by_shard_[plan_.from] == 0)
-      return send_next(plan_.from, {.kind = Kind::kSend,
-                                    .keys = plan_.keys,
-                                    .routing_epoch = store_.routing().map().rules_since});
-    if (moving_keys_state_ == KeysState::kComplete) return end(MoveReport::State::kComplete, {});
-    if (!has_caught_up()) return;
-    const bool is_closed = moving_keys_state_ == KeysState::kClosed;
+      return propose_sequenced_step(plan_.from,
+                                    {.kind = Kind::kSend,
+                                     .keys = plan_.keys,
+                                     .routing_epoch = store_.routing().map().rules_since});
+    if (moving_keys_state_ == MovingKeysState::kComplete)
+      return finish(MoveReport::State::kComplete, {});
+    if (!is_source_caught_up()) return;
+    const bool is_closed = moving_keys_state_ == MovingKeysState::kBlocked;
     if (!is_closed && !pending_rows_.empty() && pause_for_disk_space(0)) return;
     const std::size_t backlog = change_recorder_.size_bytes() / entry_size_bytes_;
-    if (!is_closed && backlog >= kMaxBacklogEntries) return set_keys_closed(true);
+    if (!is_closed && backlog >= kMaxBacklogEntries) return set_keys_blocked(true);
     if (pending_rows_.empty() && !has_queued_changed_rows_) queue_changed_rows();
     if (!pending_rows_.empty())
-      return send_next(plan_.to, {.kind = Kind::kRows, .rows = take_encoded_rows(pending_rows_)});
+      return propose_sequenced_step(
+          plan_.to, {.kind = Kind::kRows, .rows = take_encoded_rows(pending_rows_)});
     if (!script_scanner_.is_finished()) return read_scripts_and_functions();
-    if (!scanner_.has_read_all_values() || !scanner_.has_read_all_pages()) {
-      if (is_closed) return set_keys_closed(false);
-      if (!is_rate_limited(host_.mb_per_sec())) return read_next_rows();
+    if (!row_scanner_.has_read_all_values() || !row_scanner_.has_read_all_pages()) {
+      if (is_closed) return set_keys_blocked(false);
+      if (!is_rate_limited(host_.rate_limit_mb_per_sec())) return read_next_rows();
       has_queued_changed_rows_ = backlog == 0;
     } else if (is_closed) {
-      raft::require(ownership(plan_.from).is_closed || !ownership(plan_.from).awaits_decision(),
+      raft::require(ownership(plan_.from).is_closed || !ownership(plan_.from).has_undecided_move(),
                     "a move is completed while its keys are open");
-      if (!may_give_up_keys()) return;
-      moving_keys_state_ = KeysState::kComplete;
-      send_next(plan_.to, {.kind = Kind::kComplete,
-                           .keys = plan_.keys,
-                           .time_ms = store_.times(plan_.from, false).state_ms});
+      if (!can_source_release_keys()) return;
+      moving_keys_state_ = MovingKeysState::kComplete;
+      propose_sequenced_step(plan_.to,
+                             {.kind = Kind::kComplete,
+                              .keys = plan_.keys,
+                              .time_ms = store_.read_times(plan_.from, false).applied_time_ms});
     } else if (backlog != 0 && ++catch_up_rounds_ < kMaxCatchUpRounds) {
       has_queued_changed_rows_ = false;
       advance();
     } else if (host_.has_cluster_leader()) {
-      set_keys_closed(true);
+      set_keys_blocked(true);
     }
   }
   // Returns whether the source shard may give up the moving keys now. It must keep its last keys
   // while it stores two-phase commit decisions that other shards need, because the cluster may
   // discard a shard that has no keys.
-  [[nodiscard]] bool may_give_up_keys() const {
-    return store_.guard(plan_.from).current()->committed.empty() ||
-           !(store_.routing().find(plan_.from)->keys() - plan_.keys).empty();
+  [[nodiscard]] bool can_source_release_keys() const {
+    return store_.access_state(plan_.from).current()->committed.empty() ||
+           !(store_.routing().find_group(plan_.from)->keys() - plan_.keys).empty();
   }
   // Pauses the move briefly if the target shard has no room for `needed_bytes`. Returns whether it
   // paused.
   [[nodiscard]] bool pause_for_disk_space(std::uint64_t needed_bytes) {
     constexpr std::uint64_t kPauseMs = 200;
-    if (!store_.disk_is_full(plan_.to) &&
+    if (!store_.is_disk_full(plan_.to) &&
         host_.usable_disk_bytes(plan_.to) > needed_bytes + entry_size_bytes_)
       return false;
     report_.problem =
@@ -301,34 +310,34 @@ class MoveSender final : public MoveTask {
     return true;
   }
 
-  [[nodiscard]] std::string_view why_failed() const {
-    if (store_.replica_number(plan_.from) == 0) return "its sender has lost its replica";
-    if (!change_recorder_.is_recording(move())) return "its sender has missed changes";
-    if (scanner_.was_flushed()) return "a database was emptied";
+  [[nodiscard]] std::string_view failure_reason() const {
+    if (store_.replica_generation(plan_.from) == 0) return "its sender has lost its replica";
+    if (!change_recorder_.is_recording(move_number())) return "its sender has missed changes";
+    if (row_scanner_.was_flushed()) return "a database was emptied";
     return has_read_failed_ ? "its sender can't read the keys" : "";
   }
   // Returns whether the source shard's local replica has caught up. It must have applied this
   // task's last log entry, and every write that the last scan saw. `change_recorder_` has then
   // recorded these writes.
-  [[nodiscard]] bool has_caught_up() const {
+  [[nodiscard]] bool is_source_caught_up() const {
     const Ownership& own = ownership(plan_.from);
-    return own.move == move() && own.sequence == last_sequence_by_shard_.at(plan_.from) &&
-           host_.applied(plan_.from) >= scanner_.last_read_index();
+    return own.move == move_number() && own.sequence == last_sequence_by_shard_.at(plan_.from) &&
+           host_.applied_index(plan_.from) >= row_scanner_.last_read_index();
   }
 
   // Sends `step` to `shard`, with that shard's next sequence number.
-  void send_next(GroupId shard, MoveStep step) {
+  void propose_sequenced_step(GroupId shard, MoveStep step) {
     step.token = process_token_;
     step.sequence = ++last_sequence_by_shard_[shard];
     report_.sent_bytes += step.rows.size();
     last_progress_ms_ = now_ms();
-    send(shard, std::move(step));
+    propose_step(shard, std::move(step));
   }
   bool on_outcome(GroupId shard, const Outcome* outcome) override {
     report_.problem.clear();
     // Count any answer from a shard as progress, even a refusal. A refusal does not stall clients:
     // while the source refuses to block the moving keys, clients can still use them.
-    if (outcome != nullptr && moving_keys_state_ != KeysState::kComplete)
+    if (outcome != nullptr && moving_keys_state_ != MovingKeysState::kComplete)
       last_progress_ms_ = now_ms();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
       const char* why = last_sequence_by_shard_[shard] == 1
@@ -342,28 +351,29 @@ class MoveSender final : public MoveTask {
       fail("a database was emptied, or its sender has restarted");
     // Make a local follower apply the entry now. It would otherwise learn of the commit only with
     // the next heartbeat.
-    if (shard == plan_.from && store_.leads(shard) != true) host_.catch_up(shard);
+    if (shard == plan_.from && store_.is_leader_of(shard) != true) host_.catch_up(shard);
     return true;
   }
   // Tells the source shard to block or unblock client requests for the moving keys.
-  void set_keys_closed(bool is_closed) {
-    raft::require(moving_keys_state_ != KeysState::kComplete,
+  void set_keys_blocked(bool is_closed) {
+    raft::require(moving_keys_state_ != MovingKeysState::kComplete,
                   "the keys of a complete move are reopened");
-    moving_keys_state_ = is_closed ? KeysState::kClosed : KeysState::kOpen;
+    moving_keys_state_ = is_closed ? MovingKeysState::kBlocked : MovingKeysState::kOpen;
     if (is_closed) has_queued_changed_rows_ = false;
     if (is_closed) script_scanner_.begin_pass();
-    send_next(plan_.from, {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = plan_.keys});
+    propose_sequenced_step(plan_.from,
+                           {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = plan_.keys});
   }
 
   // Reads the next batch of rows from a snapshot of the source shard. The target shard gets the
   // versions of each row in order. Client writes that were already sent are older than this
   // snapshot, and those sent next are at least as new.
   void read_next_rows() {
-    report_.percent = scanner_.percent();
+    report_.percent = row_scanner_.progress_percent();
     has_queued_changed_rows_ = false;
-    read(plan_.from, DiskRead::kSnapshotScan, [this](const OrderedMap& map) {
-      return scanner_.read(map, kEntriesPerScan * entry_size_bytes_, pending_rows_) &&
-             scanner_.read_garbage_rows(map, pending_rows_, garbage_rows_);
+    read_in_background(plan_.from, DiskReadKind::kSnapshotScan, [this](const OrderedMap& map) {
+      return row_scanner_.read(map, kEntriesPerScan * entry_size_bytes_, pending_rows_) &&
+             row_scanner_.read_garbage_rows(map, pending_rows_, garbage_rows_);
     });
   }
   // Queues the rows that clients have changed for sending, followed by the garbage rows, which list
@@ -371,24 +381,24 @@ class MoveSender final : public MoveTask {
   // delete them, so it needs their final contents first.
   void queue_changed_rows() {
     has_queued_changed_rows_ = true;
-    ChangeRecorder::Changes changes = change_recorder_.take();
+    ChangeRecorder::Changes changes = change_recorder_.take_changes();
     for (auto& [key, row] : changes.rows) pending_rows_.push_back(std::move(row));
     for (MovedRow& row : std::exchange(garbage_rows_, {})) pending_rows_.push_back(std::move(row));
-    if (std::exchange(knows_all_collections_, scanner_.has_read_all_values())) return;
-    for (const std::string& collection : changes.renamed)
-      scanner_.add_renamed_collection(collection);
+    if (std::exchange(knows_all_collections_, row_scanner_.has_read_all_values())) return;
+    for (const std::string& collection : changes.renamed_collections)
+      row_scanner_.add_renamed_collection(collection);
   }
   void read_scripts_and_functions() {
-    read(plan_.from, DiskRead::kFewLookups, [this](const OrderedMap& map) {
+    read_in_background(plan_.from, DiskReadKind::kFewLookups, [this](const OrderedMap& map) {
       return script_scanner_.read(map, kEntriesPerScan * entry_size_bytes_, pending_rows_);
     });
   }
 
   void fail(std::string_view why) {
-    end(MoveReport::State::kFailed, "an attempt has failed, because " + std::string(why));
+    finish(MoveReport::State::kFailed, "an attempt has failed, because " + std::string(why));
   }
   // Stops copying, and records the result in the progress report. Only the first result counts.
-  void end(MoveReport::State state, std::string problem) {
+  void finish(MoveReport::State state, std::string problem) {
     if (report_.state != MoveReport::State::kCopying) return;
     report_.state = state;
     report_.problem = std::move(problem);
@@ -399,8 +409,8 @@ class MoveSender final : public MoveTask {
   const std::uint64_t process_token_;
   ChangeRecorder& change_recorder_;
   const bool is_target_new_;
-  RowScanner scanner_{plan_.keys};
-  CodeScanner script_scanner_{is_target_new_};
+  MovedRowScanner row_scanner_{plan_.keys};
+  LuaCodeScanner script_scanner_{is_target_new_};
   MovedRows pending_rows_;  // rows waiting to be sent
   MovedRows garbage_rows_;  // deletion markers of collection pages; not in pending_rows_ yet
   std::map<GroupId, std::uint64_t>
@@ -415,7 +425,7 @@ class MoveSender final : public MoveTask {
   bool has_queued_changed_rows_ = false;
   // Whether the scan has found all collections, so that later renames need no extra reads.
   bool knows_all_collections_ = false;
-  KeysState moving_keys_state_ = KeysState::kOpen;
+  MovingKeysState moving_keys_state_ = MovingKeysState::kOpen;
 };
 
 }  // namespace seshat

@@ -4,7 +4,7 @@
 //   the sender that the map names     MoveSender (node/move_sender.hpp): copies the keys
 //   the leader of the system group    MoveFinisher: tells both shards the decision
 //   each replica of these shards      MoveFinisher: the same, if that leader has not done so in a second
-//   the leader of the losing shard    OldRowsReleaser, then MovePurger: releases and deletes its rows
+//   the leader of the losing shard    OldRowsReleaser, then UnownedRowsPurger: releases and deletes its rows
 //
 // The source keeps its rows until each reachable node with both shards has the new copy, but at
 // most for ten minutes or until its next move. Otherwise such a node would have neither, and
@@ -46,18 +46,21 @@ class MoveFinisher final : public MoveTask {
 
  private:
   // Sends the move's final log entry to the next shard, or stops the task if it is done.
-  void advance() override { is_done() ? stop() : send(shards_to_notify_.front(), finish_step_); }
+  void advance() override {
+    is_done() ? stop() : propose_step(shards_to_notify_.front(), finish_step_);
+  }
   // Handles a shard's reply to the step that finishes the move. Returns false to retry the step.
   bool on_outcome(GroupId shard, const Outcome* outcome) override {
-    constexpr std::uint64_t kMaxWaitMs = 3'000;
+    constexpr std::uint64_t kMaxLaggingNodeWaitMs = 3'000;
     MoveStep reply;
-    if (!store_.routing().find(shard)->is_abandoned) {
+    if (!store_.routing().find_group(shard)->is_abandoned) {
       if (outcome == nullptr || !protobuf::decode<proto::MoveStep>(outcome->reply, reply))
         return false;
-      const auto old_rows =
-          is_fallback_ ? Outcome::UnownedRows::kGone : outcome->get<Outcome::UnownedRows>();
-      if (old_rows == Outcome::UnownedRows::kPurging ||
-          (old_rows == Outcome::UnownedRows::kKept && now_ms() < wait_started_ms_ + kMaxWaitMs))
+      const auto old_rows = is_fallback_ ? Outcome::UnownedRowsState::kGone
+                                         : outcome->detail_as<Outcome::UnownedRowsState>();
+      if (old_rows == Outcome::UnownedRowsState::kPurging ||
+          (old_rows == Outcome::UnownedRowsState::kKept &&
+           now_ms() < wait_started_ms_ + kMaxLaggingNodeWaitMs))
         return false;
     }
     finish_step_.counts = reply.counts;
@@ -94,27 +97,28 @@ class OldRowsReleaser final : public MoveTask {
     const Ownership& own = ownership(shard_);
     const ShardMap& map = store_.routing().map();
     if (own.role == Ownership::Role::kKeeping) {
-      const bool is_in_next_move = map.move && map.move->number > move() &&
+      const bool is_in_next_move = map.move && map.move->number > move_number() &&
                                    (map.move->from == shard_ || map.move->to == shard_);
       if (is_in_next_move || now_ms() > wait_started_ms_ + kMaxRowRetentionMs ||
           !are_old_rows_needed_(own.kept_for))
-        send(shard_, {.kind = Kind::kRelease});
+        propose_step(shard_, {.kind = Kind::kRelease});
       return;
     }
     wait_started_ms_ = now_ms();
-    if (own.role == Ownership::Role::kSending && store_.routing().find(shard_)->is_abandoned)
-      return give_up_all_keys();
+    if (own.role == Ownership::Role::kSending && store_.routing().find_group(shard_)->is_abandoned)
+      return finish_abandoned_source();
     // Treat the move as cancelled if it has ended but this shard never got the result. This is safe
     // because only `seshat recover --shards` can lose the result's log entry, and that command
     // refuses to run if the keys have moved.
-    const bool has_ended = map.epoch > move() && (!map.move || map.move->number != move());
-    if (has_ended) send(shard_, {.kind = Kind::kFinish});
+    const bool has_ended =
+        map.epoch > move_number() && (!map.move || map.move->number != move_number());
+    if (has_ended) propose_step(shard_, {.kind = Kind::kFinish});
   }
 
   // Tells an abandoned source shard (one that the cluster has given up for good) that its move has
   // succeeded. This is safe because a shard is abandoned only after all its keys have moved.
-  void give_up_all_keys() {
-    const auto state = detail::read_state(store_.cached(shard_), kDataStateKey);
+  void finish_abandoned_source() {
+    const auto state = detail::read_machine_state(store_.cached_rows(shard_), kMachineStateRowKey);
     if (!state) return;
     MoveStep step{.kind = Kind::kFinish,
                   .routing_epoch = store_.routing().map().routing_epoch,
@@ -123,10 +127,10 @@ class OldRowsReleaser final : public MoveTask {
       const DatabaseState had = database_state_of(*state, database);
       if (had.key_count != 0) step.counts.push_back({database, had.key_count, had.expiring_count});
     });
-    send(shard_, step);
+    propose_step(shard_, step);
   }
   bool on_outcome(GroupId /*shard*/, const Outcome* outcome) override {
-    if (outcome != nullptr) pause_for_ms(kTickIntervalMs);
+    if (outcome != nullptr) pause_for_ms(kMinTickIntervalMs);
     return outcome != nullptr;
   }
 
@@ -136,9 +140,9 @@ class OldRowsReleaser final : public MoveTask {
 };
 
 // Deletes the rows of keys that the shard does not own.
-class MovePurger final : public MoveTask {
+class UnownedRowsPurger final : public MoveTask {
  public:
-  MovePurger(const Environment& environment, GroupId shard, const Ownership& own)
+  UnownedRowsPurger(const Environment& environment, GroupId shard, const Ownership& own)
       : MoveTask(environment, own.move), shard_(shard), scanner_(own.keys) {}
 
  private:
@@ -147,16 +151,17 @@ class MovePurger final : public MoveTask {
 
   void advance() override {
     if (!pending_rows_.empty())
-      return send(shard_, {.kind = Kind::kPurge, .rows = take_encoded_rows(pending_rows_)});
+      return propose_step(shard_, {.kind = Kind::kPurge, .rows = take_encoded_rows(pending_rows_)});
     if (has_read_failed_) return stop();
-    if (scanner_.is_finished()) return send(shard_, {.kind = Kind::kPurged});
+    if (scanner_.is_finished()) return propose_step(shard_, {.kind = Kind::kPurged});
     // Use the adaptive rate. A purge sends keys without values, so a limit in MB/s would hardly
     // slow it down.
     if (is_rate_limited(0)) return;
-    read(shard_, scanner_.has_begun() ? DiskRead::kManyLookups : DiskRead::kScan,
-         [this](const OrderedMap& map) {
-           return scanner_.read(map, kEntriesPerScan * entry_size_bytes_, pending_rows_);
-         });
+    read_in_background(
+        shard_, scanner_.has_begun() ? DiskReadKind::kManyLookups : DiskReadKind::kScan,
+        [this](const OrderedMap& map) {
+          return scanner_.read(map, kEntriesPerScan * entry_size_bytes_, pending_rows_);
+        });
   }
   bool on_outcome(GroupId /*shard*/, const Outcome* outcome) override {
     if (outcome != nullptr && outcome->kind != Outcome::Kind::kOk) stop();
@@ -168,7 +173,7 @@ class MovePurger final : public MoveTask {
 };
 
 // Runs this node's tasks for moving keys between shards.
-class Moves final : private MoveHost {
+class MoveRunner final : private MoveHost {
  public:
   struct Environment {
     const Clock& clock;
@@ -176,52 +181,52 @@ class Moves final : private MoveHost {
     const Groups& groups;
     ClusterMember& cluster;
     Logger logger;
-    std::uint64_t reserve_bytes;   // disk space to keep free (limits.min_free_disk_mb)
-    std::size_t entry_size_bytes;  // target size of the rows in one log entry
-    std::uint64_t mb_per_sec;      // rate limit (cluster.move_mb_per_sec)
+    std::uint64_t min_free_disk_bytes;    // disk space to keep free (limits.min_free_disk_mb)
+    std::size_t entry_size_bytes;         // target size of the rows in one log entry
+    std::uint64_t rate_limit_mb_per_sec;  // rate limit (cluster.move_mb_per_sec)
   };
 
   // Creates the runner of this node's key moves. `token` is a random id of this process; a changed
   // token shows that the sending node has restarted during a move.
-  Moves(Environment node, ClientStore& store, std::uint64_t token)
+  MoveRunner(Environment node, ClientStore& store, std::uint64_t token)
       : node_(std::move(node)),
         store_(store),
-        environment_{store, *this, waiters_, node_.entry_size_bytes},
+        task_environment_{store, *this, waiters_, node_.entry_size_bytes},
         process_token_(token) {}
 
-  // Sets the rate limit for moves; see LocalNode::pace_moves.
-  void pace(std::uint64_t mb_per_sec, std::function<Histogram()> latencies) {
-    mb_per_sec_ = mb_per_sec;
-    latencies_ = std::move(latencies);
+  // Sets the rate limit for moves; see LocalNode::set_move_rate_limit.
+  void set_rate_limit(std::uint64_t mb_per_sec, std::function<Histogram()> latencies) {
+    rate_limit_mb_per_sec_ = mb_per_sec;
+    get_client_latencies_ = std::move(latencies);
   }
 
   [[nodiscard]] bool is_idle() const {
     return !sender_ && !finisher_ && !fallback_finisher_ && purgers_.empty() &&
-           releasers_.empty() && !is_moving(map());
+           old_rows_releasers_.empty() && !has_pending_key_moves(shard_map());
   }
   // Returns the progress of the key move that this node is sending, or nullopt if there is none.
-  [[nodiscard]] std::optional<MoveReport> report() const {
+  [[nodiscard]] std::optional<MoveReport> sender_report() const {
     return sender_ ? std::optional(sender_->report()) : std::nullopt;
   }
 
   // Returns how many bytes a key move between shards may write to this node's disk, or 0 if that is
-  // unknown. A move leaves 1.5 times `reserve_bytes` free, so that clients can still write.
+  // unknown. A move leaves 1.5 times `min_free_disk_bytes` free, so that clients can still write.
   [[nodiscard]] std::uint64_t local_usable_disk_bytes() const {
     const std::uint64_t free_bytes = node_.storage.stats().free_disk_bytes;
-    const std::uint64_t kept_bytes = node_.reserve_bytes / 2 * 3;
+    const std::uint64_t kept_bytes = node_.min_free_disk_bytes / 2 * 3;
     return free_bytes == 0 ? 0 : std::max(free_bytes, kept_bytes + 1) - kept_bytes;
   }
 
   // Checks the progress of the outgoing key move, and starts or stops each shard's cleanup tasks.
   void tick() {
-    if (sender_) sender_->check_progress();
+    if (sender_) sender_->fail_if_stuck();
     for (const Shard* shard : node_.groups.shards()) {
-      const std::shared_ptr<const Guard> guard = shard->guard().current();
+      const std::shared_ptr<const ShardAccessState> guard = shard->access_state().current();
       const Ownership& own = *guard->ownership;
       const bool leads = shard->raft().is_leader();
       reconcile_task(purgers_, *shard, leads && own.role == Ownership::Role::kPurging);
-      reconcile_task(releasers_, *shard,
-                     leads && (own.role == Ownership::Role::kKeeping || own.awaits_decision()),
+      reconcile_task(old_rows_releasers_, *shard,
+                     leads && (own.role == Ownership::Role::kKeeping || own.has_undecided_move()),
                      [this, shard, move = own.move](GroupId target) {
                        return any_node_lacks_moved_keys(*shard, target, move);
                      });
@@ -230,30 +235,29 @@ class Moves final : private MoveHost {
 
   // Starts, runs and stops the tasks of the current move. Returns true if this node should send its
   // status to its peers now. Call it in each iteration of the event loop, unless is_idle().
-  [[nodiscard]] bool update() {
-    const Move& move = map().move ? *map().move : shared_default<Move>();
+  [[nodiscard]] bool run_move_tasks() {
+    const Move& move = shard_map().move ? *shard_map().move : default_instance<Move>();
     const bool is_undecided = move.decision == Move::Decision::kNone;
     const std::uint64_t move_to_send =
         is_undecided && move.sender == node_.cluster.id() ? move.number : 0;
-    if (sender_ && sender_->move() != move_to_send) sender_->stop_recording();
+    if (sender_ && sender_->move_number() != move_to_send) sender_->stop_recording();
     reconcile_task(sender_, move_to_send, move, process_token_);
     const bool leads = node_.cluster.raft().is_leader();
-    reconcile_task(finisher_, !is_undecided && leads ? move.number : 0, map(), false);
+    reconcile_task(finisher_, !is_undecided && leads ? move.number : 0, shard_map(), false);
     const bool needs_fallback =
         !is_undecided && !leads &&
-        (awaits_decision(move.from, move) || awaits_decision(move.to, move));
-    reconcile_task(fallback_finisher_, needs_fallback ? move.number : 0, map(), true);
-    if (leads && std::exchange(announced_map_epoch_, map().epoch) != map().epoch)
-      announce_new_map(move);
-    if (finisher_ && finisher_->is_done())
-      node_.cluster.placement().note_move_finished(move.number);
-    for (const auto& [shard, purger] : purgers_) purger->run();
+        (awaits_move_decision(move.from, move) || awaits_move_decision(move.to, move));
+    reconcile_task(fallback_finisher_, needs_fallback ? move.number : 0, shard_map(), true);
+    if (leads && std::exchange(announced_map_epoch_, shard_map().epoch) != shard_map().epoch)
+      announce_shard_map(move);
+    if (finisher_ && finisher_->is_done()) node_.cluster.placement().on_move_finished(move.number);
+    for (const auto& [shard, purger] : purgers_) purger->run_next_step();
     const bool has_received = move.decision == Move::Decision::kMoved &&
-                              node_.groups[move.to].received_move() == move.number;
+                              node_.groups[move.to].last_received_move() == move.number;
     if (has_received && std::exchange(last_received_move_, move.number) != move.number) return true;
     if (!sender_) return false;
     const MoveReport& report = sender_->report();
-    node_.cluster.placement().note_move_report(report);
+    node_.cluster.placement().on_move_report(report);
     if (report.state == MoveReport::State::kCopying ||
         std::exchange(last_reported_move_, move_to_send) == move_to_send)
       return false;
@@ -264,26 +268,28 @@ class Moves final : private MoveHost {
   }
 
  private:
-  [[nodiscard]] const ShardMap& map() const { return node_.cluster.routing().map(); }
+  [[nodiscard]] const ShardMap& shard_map() const { return node_.cluster.routing().map(); }
   // ---- MoveHost
 
   [[nodiscard]] std::uint64_t now_ms() const override { return node_.clock.now_ms(); }
   [[nodiscard]] ClientActivity client_activity() const override {
-    const Histogram latencies = latencies_ ? latencies_() : Histogram();
-    ClientActivity activity{store_.reads(), latencies.count(), latencies.sum_us()};
+    const Histogram latencies = get_client_latencies_ ? get_client_latencies_() : Histogram();
+    ClientActivity activity{store_.read_count(), latencies.count(), latencies.sum_us()};
     for (const Shard* shard : node_.groups.shards())
       activity.requests += shard->raft().last_applied().value;
     return activity;
   }
   // Returns the rate limit for moving keys (cluster.move_mb_per_sec).
-  [[nodiscard]] std::uint64_t mb_per_sec() const override { return mb_per_sec_; }
+  [[nodiscard]] std::uint64_t rate_limit_mb_per_sec() const override {
+    return rate_limit_mb_per_sec_;
+  }
   [[nodiscard]] bool has_cluster_leader() const override {
     return node_.cluster.placement().leader(kSystemGroup) != NodeId{};
   }
   // Returns how much disk space a majority of the shard's replicas has for moved keys. A node whose
   // space is unknown counts as having unlimited space.
   [[nodiscard]] std::uint64_t usable_disk_bytes(GroupId shard) const override {
-    std::vector<NodeId> nodes = store_.routing().find(shard)->replicas;
+    std::vector<NodeId> nodes = store_.routing().find_group(shard)->replicas;
     if (nodes.empty()) nodes = node_.cluster.raft().configuration().voters;
     std::vector<std::uint64_t> room_per_node;
     for (const NodeId node : nodes) {
@@ -299,21 +305,21 @@ class Moves final : private MoveHost {
   // Estimates the size of `keys` on disk. Assumes that all keys have the same size, and all slots
   // the same number of keys.
   [[nodiscard]] std::uint64_t estimate_bytes(GroupId shard, const KeySet& keys) const override {
-    const auto state = detail::read_state(store_.cached(shard), kDataStateKey);
+    const auto state = detail::read_machine_state(store_.cached_rows(shard), kMachineStateRowKey);
     if (!state || state->key_count == 0) return 0;
-    const std::size_t slots = KeySet{store_.routing().find(shard)->slots}.units().count();
+    const std::size_t slots = KeySet{store_.routing().find_group(shard)->slots}.to_bitset().count();
     std::uint64_t count = database_state_of(*state, 0).key_count *
-                          KeySet{keys.slots}.units().count() / std::max<std::size_t>(slots, 1);
+                          KeySet{keys.slots}.to_bitset().count() / std::max<std::size_t>(slots, 1);
     for (const std::uint32_t database : keys.databases)
       count += database_state_of(*state, database).key_count;
     return node_.storage.size_bytes(shard) / state->key_count * count;
   }
   // Returns the object that records writes to the shard's keys while they are being moved.
-  [[nodiscard]] ChangeRecorder& recorder(GroupId shard) override {
-    return node_.groups[shard].recorder();
+  [[nodiscard]] ChangeRecorder& change_recorder(GroupId shard) override {
+    return node_.groups[shard].change_recorder();
   }
   // Returns the last applied log index of this node's replica of the shard.
-  [[nodiscard]] Index applied(GroupId shard) const override {
+  [[nodiscard]] Index applied_index(GroupId shard) const override {
     return node_.groups[shard].raft().last_applied();
   }
   // Asks the local replica of `shard` to catch up with its leader, without waiting for the result.
@@ -324,9 +330,9 @@ class Moves final : private MoveHost {
   // ---- Tasks
 
   // Returns whether `shard` takes part in `move` and has not yet learned the move's result.
-  [[nodiscard]] bool awaits_decision(GroupId shard, const Move& move) const {
-    const Ownership& own = *store_.guard(shard).current()->ownership;
-    return own.move == move.number && own.awaits_decision();
+  [[nodiscard]] bool awaits_move_decision(GroupId shard, const Move& move) const {
+    const Ownership& own = *store_.access_state(shard).current()->ownership;
+    return own.move == move.number && own.has_undecided_move();
   }
 
   // Returns whether some node still lacks the moved keys in its replica of `target`. Checks this
@@ -335,12 +341,12 @@ class Moves final : private MoveHost {
                                                std::uint64_t move) const {
     if (node_.groups.find(target) == nullptr) return true;
     if (node_.cluster.placement().has_replica(target) &&
-        node_.groups[target].received_move() < move)
+        node_.groups[target].last_received_move() < move)
       return true;
     return std::ranges::any_of(shard.raft().peers(), [&](const raft::PeerStatus& peer) {
       const PeerStatuses::StatusReport* last_report =
           node_.cluster.peer_statuses().last_status_report(peer.id);
-      if (last_report == nullptr || !node_.cluster.reaches(peer.id)) return false;
+      if (last_report == nullptr || !node_.cluster.can_reach(peer.id)) return false;
       const auto found = std::ranges::find(last_report->status.groups, target, &GroupStatus::group);
       return found == last_report->status.groups.end() ||
              (!found->lacks_replica && found->received_move < move);
@@ -352,9 +358,9 @@ class Moves final : private MoveHost {
   template <class Task, class... Arguments>
   void reconcile_task(std::shared_ptr<Task>& task, std::uint64_t move,
                       const Arguments&... arguments) {
-    if (task && task->move() != move) std::exchange(task, nullptr)->stop();
-    if (!task && move != 0) task = std::make_shared<Task>(environment_, arguments...);
-    if (task) task->run();
+    if (task && task->move_number() != move) std::exchange(task, nullptr)->stop();
+    if (!task && move != 0) task = std::make_shared<Task>(task_environment_, arguments...);
+    if (task) task->run_next_step();
   }
   // Runs the task in `tasks` that handles the shard's latest key move. If `is_wanted` is false,
   // stops and removes that task instead.
@@ -362,29 +368,33 @@ class Moves final : private MoveHost {
   void reconcile_task(std::map<GroupId, std::shared_ptr<Task>>& tasks, const Shard& shard,
                       bool is_wanted, const Arguments&... arguments) {
     if (!is_wanted && tasks.empty()) return;
-    const Ownership& own = *shard.guard().current()->ownership;
+    const Ownership& own = *shard.access_state().current()->ownership;
     reconcile_task(tasks[shard.id()], is_wanted ? own.move : 0, shard.id(), own, arguments...);
     if (!is_wanted) tasks.erase(shard.id());
   }
 
   // Sends the system group's commit index to all peers, and logs the move's result, if any. The
   // peers need the index at once, because their clients wait until the new shard map is applied.
-  void announce_new_map(const Move& move) {
+  void announce_shard_map(const Move& move) {
     for (const raft::PeerStatus& peer : node_.cluster.raft().peers())
       node_.cluster.replica().send_commit_index(peer.id);
     if (move.decision == Move::Decision::kNone) return;
     node_.logger.info(
         move.decision == Move::Decision::kMoved ? "keys have moved" : "a move was cancelled",
-        {{"move", move.number}, {"keys", move.keys.text()}, {"from", move.from}, {"to", move.to}});
+        {{"move", move.number},
+         {"keys", move.keys.to_string()},
+         {"from", move.from},
+         {"to", move.to}});
   }
 
   const Environment node_;
   ClientStore& store_;
   CallbackWaiters waiters_;
-  const MoveTask::Environment environment_;
+  const MoveTask::Environment task_environment_;
   const std::uint64_t process_token_;
-  std::uint64_t mb_per_sec_ = node_.mb_per_sec;
-  std::function<Histogram()> latencies_;  // returns client latencies; empty without a Redis server
+  std::uint64_t rate_limit_mb_per_sec_ = node_.rate_limit_mb_per_sec;
+  std::function<Histogram()>
+      get_client_latencies_;  // returns client latencies; empty without a Redis server
   // The task that copies moving keys to their target shard; null unless this node sends them.
   std::shared_ptr<MoveSender> sender_;
   // The task that tells the source and target shards whether the move has succeeded.
@@ -393,12 +403,12 @@ class Moves final : private MoveHost {
   // target shard still waits for the decision.
   std::shared_ptr<MoveFinisher> fallback_finisher_;
   // For each shard, the task that deletes the rows of keys that the shard does not own.
-  std::map<GroupId, std::shared_ptr<MovePurger>> purgers_;
+  std::map<GroupId, std::shared_ptr<UnownedRowsPurger>> purgers_;
   // For each shard, the task that lets it delete its old rows after keys have moved.
-  std::map<GroupId, std::shared_ptr<OldRowsReleaser>> releasers_;
+  std::map<GroupId, std::shared_ptr<OldRowsReleaser>> old_rows_releasers_;
   // Number of the last move that this node reported as received.
   std::uint64_t last_received_move_ = 0;
-  // The shard map's epoch at the last call of announce_new_map().
+  // The shard map's epoch at the last call of announce_shard_map().
   std::uint64_t announced_map_epoch_ = 0;
   // Number of the last move whose result this node reported as sender.
   std::uint64_t last_reported_move_ = 0;

@@ -43,10 +43,10 @@ inline constexpr const char* kFusedMultiplyAddError =
 }
 
 // Returns the Raft settings that all groups share, derived from the node's configuration.
-inline raft::Config raft_defaults(const Config& config) {
+inline raft::Config make_raft_config(const Config& config) {
   raft::Config raft;
   raft.lease_reads = config.raft.read_mode == Config::ReadMode::kLease;
-  raft.tick_interval_ms = kTickIntervalMs;
+  raft.tick_interval_ms = kMinTickIntervalMs;
   raft.heartbeat_interval_ms = config.raft.heartbeat_interval_ms;
   raft.slow_idle_heartbeats = true;
   raft.election_timeout_min_ms = config.raft.election_timeout_min_ms;
@@ -69,25 +69,26 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
   if (node_detail::uses_fused_multiply_add()) return Error{node_detail::kFusedMultiplyAddError};
   // Six threads can run scripts: the apply thread, two pool threads, and the three that run
   // iterations of the event loop (the loop, storage and network threads).
-  constexpr std::size_t kThreadsWithScripts = 6;
-  if (!script::reserve_arenas(kThreadsWithScripts))
+  constexpr std::size_t kScriptThreadCount = 6;
+  if (!script::reserve_arenas(kScriptThreadCount))
     return Error{node_detail::kScriptAddressSpaceError};
   Result<std::unique_ptr<Storage>> storage = open_storage(config);
   if (!storage) return storage.error();
   NodeEnvironment environment{.storage = *std::move(storage),
-                              .connect = {},
+                              .open_network = {},
                               .clock = clock,
-                              .raft = node_detail::raft_defaults(config),
+                              .raft = node_detail::make_raft_config(config),
                               .http_addr = std::move(http_addr)};
   environment.reserve_script_memory = [](std::size_t appliers) -> Result<void> {
-    if (script::reserve_arenas(kThreadsWithScripts + appliers)) return {};
+    if (script::reserve_arenas(kScriptThreadCount + appliers)) return {};
     return Error{node_detail::kScriptAddressSpaceError};
   };
   if (config.listens_for_peers()) {
-    environment.connect = [&](const NetworkSettings& settings, PeerEvents& events) {
-      return open_network(config, security,
-                          logger.of(LogComponent::kPeer).with({{"node", config.node.id}}), settings,
-                          events);
+    environment.open_network = [&](const NetworkSettings& settings, PeerEvents& events) {
+      return open_network(
+          config, security,
+          logger.for_component(LogComponent::kPeer).with_fields({{"node", config.node.id}}),
+          settings, events);
     };
   }
   return Node::start(config, std::move(environment), logger, std::move(callbacks));

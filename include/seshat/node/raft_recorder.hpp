@@ -2,19 +2,19 @@
 // seshat/node/raft_recorder.hpp - when each step of a log entry or of a client's request happened,
 // on this node and on others.
 //
-//   leader     Replica ──events──> [ ring of kMaxEvents ] ──> times_of(entry)
+//   leader     Replica ──events──> [ ring of kMaxEvents ] ──> recorded_times(entry)
 //                 │ AppendEntries "asks for times"                ^
 //   follower      └──> Replica ──events──> RaftRecorder ── FollowerTimes in the reply
 //
-//   what a request waits for ── RequestEvent ──> times_of(request)
+//   what a request waits for ── RequestEvent ──> recorded_times(request)
 //                                                     ^
 //   the leader, if the request was forwarded ── TraceSteps in the reply
 //
 // Clocks of different machines can't be compared. So other nodes report only durations, which their
 // own clocks have measured.
 //
-// Cost:    a look at each message that arrives; the rest only after begin(), or after another node
-//          has asked for times. A full ring forgets its oldest events, and times_of() then misses the
+// Cost:    a look at each message that arrives; the rest only after start_recording(), or after another node
+//          has asked for times. A full ring forgets its oldest events, and recorded_times() then misses the
 //          first steps of old entries.
 // Threads: the loop.
 #ifndef SESHAT_NODE_RAFT_RECORDER_HPP
@@ -74,7 +74,7 @@ struct AnsweredRequest {
 // is 0 if its event has not happened yet or was not recorded.
 
 // When a message was sent to a peer, and when the peer's reply arrived.
-struct PeerTimes {
+struct PeerRoundTrip {
   NodeId id;
   std::uint64_t sent_us = 0;
   // When the peer's reply arrived. For a write, this is the reply that confirms that the entry is
@@ -92,7 +92,7 @@ struct EntryTimes {
   std::uint64_t synced_us = 0;
   std::uint64_t committed_us = 0;
   std::uint64_t applied_us = 0;
-  std::vector<PeerTimes> peers;
+  std::vector<PeerRoundTrip> peers;
 };
 
 // One phase of a traced request, such as forwarding it or reading from disk.
@@ -102,7 +102,7 @@ struct RequestStep {
   GroupId group = {};
   std::uint64_t round = 0;  // the heartbeat round that confirms a ReadIndex read
   // Send and reply times of that heartbeat, for each peer.
-  std::vector<PeerTimes> peers = {};
+  std::vector<PeerRoundTrip> peers = {};
   std::vector<TraceStep> leader_steps = {};  // the leader's trace, if this phase called the leader
 };
 
@@ -112,9 +112,9 @@ struct RequestTimes {
   std::vector<RequestStep> steps = {};
 
   [[nodiscard]] bool have_all_peers_replied() const {
-    const auto have_answered = [](const std::vector<PeerTimes>& peers) {
+    const auto have_answered = [](const std::vector<PeerRoundTrip>& peers) {
       return std::ranges::all_of(peers,
-                                 [](const PeerTimes& peer) { return peer.answered_us != 0; });
+                                 [](const PeerRoundTrip& peer) { return peer.answered_us != 0; });
     };
     return have_answered(entry.peers) && std::ranges::all_of(steps, [&](const RequestStep& step) {
              return have_answered(step.peers);
@@ -123,18 +123,18 @@ struct RequestTimes {
 };
 
 // Builds the trace steps of an answered request from its recorded `times`.
-[[nodiscard]] std::vector<TraceStep> steps_of(const AnsweredRequest& request, NodeId self,
-                                              const RequestTimes& times);
+[[nodiscard]] std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request, NodeId self,
+                                                       const RequestTimes& times);
 
 namespace trace_detail {
 
-inline std::string_view name_of(RequestEvent::Kind kind) {
+inline std::string_view step_name(RequestEvent::Kind kind) {
   switch (kind) {
     case RequestEvent::Kind::kForward:
       return "forward to the leader";
-    case RequestEvent::Kind::kAskLeader:
+    case RequestEvent::Kind::kRequestReadIndex:
       return "ask the leader";
-    case RequestEvent::Kind::kAskMajority:
+    case RequestEvent::Kind::kConfirmLeadership:
       return "ask a majority";
     case RequestEvent::Kind::kCatchUp:
       return "apply earlier writes";
@@ -158,29 +158,29 @@ class TraceBuilder {
  public:
   TraceBuilder(const AnsweredRequest& request, NodeId self)
       : request_(request), self_(self), last_step_end_us_(request.began_us) {
-    add(request.command, self, 0, request.began_us, request.ended_us);
+    add_step(request.command, self, 0, request.began_us, request.ended_us);
   }
 
   // Adds a top-level step to the trace, from the end of the previous top-level step to `until_us`.
   // If `until_us` is 0 (unknown), the step has length 0.
   void add_top_level_step(std::string_view name, std::uint64_t until_us) {
     const std::uint64_t end_us = std::clamp(until_us, last_step_end_us_, request_.ended_us);
-    add(name, self_, 1, last_step_end_us_, end_us);
+    add_step(name, self_, 1, last_step_end_us_, end_us);
     last_step_end_us_ = end_us;
   }
   // Adds a step that ran on this node, as a child of the last top-level step.
   void add_local_step(std::string_view name, std::uint64_t from_us, std::uint64_t to_us) {
-    add(name, self_, 2, from_us, to_us);
+    add_step(name, self_, 2, from_us, to_us);
   }
-  void add_peer_round_trip(const PeerTimes& peer);
+  void add_peer_round_trip(const PeerRoundTrip& peer);
   void add_leader_steps(const std::vector<TraceStep>& steps, std::uint64_t sent_us);
 
-  [[nodiscard]] std::vector<TraceStep> take() { return std::move(steps_); }
+  [[nodiscard]] std::vector<TraceStep> take_steps() { return std::move(steps_); }
 
  private:
   // Appends a step (a timed span) to the trace.
-  void add(std::string_view name, NodeId node, std::uint32_t depth, std::uint64_t from_us,
-           std::uint64_t to_us) {
+  void add_step(std::string_view name, NodeId node, std::uint32_t depth, std::uint64_t from_us,
+                std::uint64_t to_us) {
     steps_.push_back(
         {std::string(name), node, depth, from_us - request_.began_us, to_us - from_us});
   }
@@ -193,7 +193,7 @@ class TraceBuilder {
 
 // Adds a trace step for the round trip to a peer, with the peer's fsync as its child. Assumes that
 // the network delay is the same in both directions.
-inline void TraceBuilder::add_peer_round_trip(const PeerTimes& peer) {
+inline void TraceBuilder::add_peer_round_trip(const PeerRoundTrip& peer) {
   const std::string name = "to node " + std::to_string(peer.id.value);
   if (peer.answered_us == 0) {
     return add_local_step(name + " (no answer yet)", peer.sent_us,
@@ -206,7 +206,7 @@ inline void TraceBuilder::add_peer_round_trip(const PeerTimes& peer) {
   if (sync_us == 0) return;
   const std::uint64_t from_us =
       peer.sent_us + (round_trip_us - held_us) / 2 + (held_us - sync_us) / 2;
-  add("write and fsync", peer.id, 3, from_us, from_us + sync_us);
+  add_step("write and fsync", peer.id, 3, from_us, from_us + sync_us);
 }
 
 // Adds the leader's trace as children of the last top-level step. The leader's times come from
@@ -221,8 +221,8 @@ inline void TraceBuilder::add_leader_steps(const std::vector<TraceStep>& steps,
   for (const TraceStep& step : steps) {
     const std::uint64_t begin_us = std::min(step.begin_us, held_us);
     const std::uint64_t took_us = std::min(step.took_us, held_us - begin_us);
-    add(step.name, step.node, 2 + std::min(step.depth, kMaxDepth), from_us + begin_us,
-        from_us + begin_us + took_us);
+    add_step(step.name, step.node, 2 + std::min(step.depth, kMaxDepth), from_us + begin_us,
+             from_us + begin_us + took_us);
   }
 }
 
@@ -230,7 +230,7 @@ inline void TraceBuilder::add_leader_steps(const std::vector<TraceStep>& steps,
 inline void add_write_steps(TraceBuilder& steps, const EntryTimes& times, std::uint64_t ended_us) {
   steps.add_top_level_step("execute", times.proposed_us);
   std::uint64_t sent_us = times.write_started_us;
-  for (const PeerTimes& peer : times.peers) {
+  for (const PeerRoundTrip& peer : times.peers) {
     sent_us = sent_us == 0 ? peer.sent_us : std::min(sent_us, peer.sent_us);
   }
   steps.add_top_level_step("wait for other writes", sent_us);
@@ -241,35 +241,35 @@ inline void add_write_steps(TraceBuilder& steps, const EntryTimes& times, std::u
     steps.add_local_step("write and fsync (not complete yet)", times.write_started_us,
                          std::max(times.write_started_us, ended_us));
   }
-  for (const PeerTimes& peer : times.peers) steps.add_peer_round_trip(peer);
+  for (const PeerRoundTrip& peer : times.peers) steps.add_peer_round_trip(peer);
   steps.add_top_level_step("apply", times.applied_us);
   steps.add_top_level_step("reply", ended_us);
 }
 
 }  // namespace trace_detail
 
-inline std::vector<TraceStep> steps_of(const AnsweredRequest& request, NodeId self,
-                                       const RequestTimes& times) {
+inline std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request, NodeId self,
+                                                const RequestTimes& times) {
   trace_detail::TraceBuilder steps(request, self);
   if (times.entry.proposed_us != 0) {
     trace_detail::add_write_steps(steps, times.entry, request.ended_us);
-    return steps.take();
+    return steps.take_steps();
   }
   if (times.steps.empty()) {
     const bool was_read = request.is_read && !request.has_failed;
     steps.add_top_level_step(was_read ? "read from memory" : "execute", request.ended_us);
-    return steps.take();
+    return steps.take_steps();
   }
   steps.add_top_level_step("execute", times.steps.front().began_us);
   for (std::size_t i = 0; i < times.steps.size(); ++i) {
     const RequestStep& step = times.steps[i];
     const bool is_last = i + 1 == times.steps.size();
-    steps.add_top_level_step(trace_detail::name_of(step.kind),
+    steps.add_top_level_step(trace_detail::step_name(step.kind),
                              is_last ? request.ended_us : times.steps[i + 1].began_us);
-    for (const PeerTimes& peer : step.peers) steps.add_peer_round_trip(peer);
+    for (const PeerRoundTrip& peer : step.peers) steps.add_peer_round_trip(peer);
     steps.add_leader_steps(step.leader_steps, step.began_us);
   }
-  return steps.take();
+  return steps.take_steps();
 }
 
 // Records the times of Raft events, from which request traces are built.
@@ -278,34 +278,34 @@ class RaftRecorder final : public RaftListener {
   static constexpr std::size_t kMaxEvents = 16'384;
   // The maximum number of detailed traces that are built per second for forwarded requests.
   // Building a trace is expensive, because it scans all recorded events.
-  static constexpr std::uint64_t kMaxReportsPerSecond = 500;
+  static constexpr std::uint64_t kMaxTracesPerSecond = 500;
 
   // The source of time. It is called only while events are recorded.
   using Clock = std::function<std::chrono::steady_clock::time_point()>;
   RaftRecorder(Clock clock, NodeId self) : clock_(std::move(clock)), self_(self) {}
 
-  // Starts recording Raft events. Recording stops once end() has been called for each begin().
-  void begin() {
+  // Starts recording Raft events. Recording stops once stop_recording() has been called for each start_recording().
+  void start_recording() {
     ++active_recordings_;
     update_is_listening();
   }
-  // Undoes one begin(). The last call stops the recording and discards the recorded events.
-  void end();
+  // Undoes one start_recording(). The last call stops the recording and discards the recorded events.
+  void stop_recording();
   // Returns when the log entry `index` was proposed, replicated and applied. Ignores events before
   // `since_us`, which may belong to an overwritten entry with the same index.
-  [[nodiscard]] EntryTimes times_of(GroupId group, Index index, std::uint64_t since_us) const;
+  [[nodiscard]] EntryTimes recorded_times(GroupId group, Index index, std::uint64_t since_us) const;
 
   // ---- Requests
   // Returns a new id for a traced request (TraceHandle::id).
-  [[nodiscard]] std::uint64_t new_id() { return next_id_++; }
-  [[nodiscard]] RequestTimes times_of(std::uint64_t id, const AnsweredRequest& request) const;
-  [[nodiscard]] std::vector<TraceStep> steps_of(const AnsweredRequest& request,
-                                                const RequestTimes& times) const {
-    return seshat::steps_of(request, self_, times);
+  [[nodiscard]] std::uint64_t new_trace_id() { return next_trace_id_++; }
+  [[nodiscard]] RequestTimes recorded_times(std::uint64_t id, const AnsweredRequest& request) const;
+  [[nodiscard]] std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request,
+                                                         const RequestTimes& times) const {
+    return seshat::build_trace_steps(request, self_, times);
   }
-  // Discards the recorded steps of a request. Call it for each id from new_id(), after the last
+  // Discards the recorded steps of a request. Call it for each id from new_trace_id(), after the last
   // event of the request.
-  void forget(std::uint64_t id) { requests_.erase(id); }
+  void discard_trace(std::uint64_t id) { traced_requests_.erase(id); }
 
   // ---- Other listeners
   // Forwards all Raft events to `listener` as well. Null ends the forwarding.
@@ -319,7 +319,7 @@ class RaftRecorder final : public RaftListener {
     if (listener_ != nullptr) listener_->on_event(event);
     if (!timed_appends_.empty()) update_append_times(event);
     if (active_recordings_ == 0) return;
-    record({event.kind, now_us(), event.group, event.first, event.last, event.write_id});
+    record_event({event.kind, now_us(), event.group, event.first, event.last, event.write_id});
   }
   void on_request(const RequestEvent& event) override;
   void on_step(GroupId group, const raft::Raft& raft) override {
@@ -327,14 +327,14 @@ class RaftRecorder final : public RaftListener {
   }
   void on_received(GroupId group, const raft::Message& message) override;
   void on_sending(GroupId group, raft::Message& message) override;
-  [[nodiscard]] TraceHandle begin_forwarded(std::uint32_t min_us) override {
-    begin();
-    const TraceHandle request{new_id(), min_us};
-    requests_[request.id].began_us = now_us();
+  [[nodiscard]] TraceHandle begin_forwarded_trace(std::uint32_t min_us) override {
+    start_recording();
+    const TraceHandle request{new_trace_id(), min_us};
+    traced_requests_[request.id].began_us = now_us();
     return request;
   }
-  [[nodiscard]] std::vector<TraceStep> end_forwarded(const TraceHandle& request, GroupId group,
-                                                     Index index) override;
+  [[nodiscard]] std::vector<TraceStep> end_forwarded_trace(const TraceHandle& request,
+                                                           GroupId group, Index index) override;
 
  private:
   // The maximum number of received AppendEntries for which a follower keeps timings.
@@ -352,7 +352,7 @@ class RaftRecorder final : public RaftListener {
     std::uint64_t round = 0;  // heartbeat round, if the event is a message
   };
   // The timings recorded so far for one traced request.
-  struct Request {
+  struct RequestTimeline {
     std::uint64_t began_us = 0;  // arrival time; set only for requests forwarded to this node
     std::vector<RequestStep> steps;
   };
@@ -379,12 +379,12 @@ class RaftRecorder final : public RaftListener {
   [[nodiscard]] std::optional<raft::FollowerTimes> take_follower_times(GroupId group,
                                                                        Index match_index);
   // Adds `event` to the ring buffer, overwriting the oldest event if the buffer is full.
-  void record(const RecordedEvent& event) {
+  void record_event(const RecordedEvent& event) {
     if (event_ring_.size() < kMaxEvents) return event_ring_.push_back(event);
     event_ring_[oldest_event_position_] = event;
     oldest_event_position_ = (oldest_event_position_ + 1) % kMaxEvents;
   }
-  [[nodiscard]] std::vector<PeerTimes> heartbeat_times_of(const RequestStep& step) const;
+  [[nodiscard]] std::vector<PeerRoundTrip> heartbeat_times_of(const RequestStep& step) const;
   // Stores the time of `event` in `times` if the event concerns the log entry `index`.
   static void add_event_time(const RecordedEvent& event, Index index, std::uint64_t& write_id,
                              EntryTimes& times);
@@ -403,21 +403,21 @@ class RaftRecorder final : public RaftListener {
       0;  // position of the oldest event, once `event_ring_` is full
   std::deque<TimedAppend> timed_appends_;
 
-  std::map<std::uint64_t, Request> requests_;  // traced requests, by id
-  std::uint64_t next_id_ = 1;
-  RateLimit trace_rate_limit_{
-      kMaxReportsPerSecond};  // limits detailed traces of forwarded requests
+  std::map<std::uint64_t, RequestTimeline> traced_requests_;  // traced requests, by id
+  std::uint64_t next_trace_id_ = 1;
+  RateLimiter trace_rate_limit_{
+      kMaxTracesPerSecond};  // limits detailed traces of forwarded requests
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline void RaftRecorder::end() {
+inline void RaftRecorder::stop_recording() {
   if (--active_recordings_ == 0) {
     event_ring_.clear();
     oldest_event_position_ = 0;
-    requests_.clear();
+    traced_requests_.clear();
   }
   update_is_listening();
 }
@@ -430,13 +430,13 @@ inline void RaftRecorder::on_received(GroupId group, const raft::Message& messag
   }
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.body);
   if (reply == nullptr || active_recordings_ == 0) return;
-  record({.kind = RaftEvent::Kind::kAnswered,
-          .at_us = now_us(),
-          .group = group,
-          .last = reply->success ? reply->match_index : Index{},
-          .peer = message.from,
-          .follower = reply->times,
-          .round = reply->round});
+  record_event({.kind = RaftEvent::Kind::kAnswered,
+                .at_us = now_us(),
+                .group = group,
+                .last = reply->success ? reply->match_index : Index{},
+                .peer = message.from,
+                .follower = reply->times,
+                .round = reply->round});
 }
 
 inline void RaftRecorder::on_sending(GroupId group, raft::Message& message) {
@@ -458,12 +458,13 @@ inline void RaftRecorder::on_sending(GroupId group, raft::Message& message) {
     sent.first = append->entries.front().index;
     sent.last = append->entries.back().index;
   }
-  record(sent);
+  record_event(sent);
 }
 
 // ---- The leader ---------------------------------------------------------------------------------
 
-inline EntryTimes RaftRecorder::times_of(GroupId group, Index index, std::uint64_t since_us) const {
+inline EntryTimes RaftRecorder::recorded_times(GroupId group, Index index,
+                                               std::uint64_t since_us) const {
   EntryTimes times;
   std::uint64_t write_id = 0;
   for (std::size_t i = 0; i < event_ring_.size(); ++i) {
@@ -482,7 +483,7 @@ inline void RaftRecorder::add_event_time(const RecordedEvent& event, Index index
     if (at_us == 0 && includes) at_us = event.at_us;
   };
   const bool includes = event.first <= index && index <= event.last;
-  const auto peer = std::ranges::find(times.peers, event.peer, &PeerTimes::id);
+  const auto peer = std::ranges::find(times.peers, event.peer, &PeerRoundTrip::id);
   switch (event.kind) {
     case RaftEvent::Kind::kProposed:
       return set(times.proposed_us, event.last == index);
@@ -512,7 +513,7 @@ inline void RaftRecorder::add_event_time(const RecordedEvent& event, Index index
 
 inline void RaftRecorder::on_request(const RequestEvent& event) {
   if (event.request == 0 || active_recordings_ == 0) return;
-  std::vector<RequestStep>& steps = requests_[event.request].steps;
+  std::vector<RequestStep>& steps = traced_requests_[event.request].steps;
   const bool updates_last_step =
       event.kind == RequestEvent::Kind::kConfirmed || event.kind == RequestEvent::Kind::kAnswered;
   if (!updates_last_step) {
@@ -524,13 +525,14 @@ inline void RaftRecorder::on_request(const RequestEvent& event) {
   }
 }
 
-inline RequestTimes RaftRecorder::times_of(std::uint64_t id, const AnsweredRequest& request) const {
+inline RequestTimes RaftRecorder::recorded_times(std::uint64_t id,
+                                                 const AnsweredRequest& request) const {
   RequestTimes times;
   if (request.index != Index{}) {
-    times.entry = times_of(request.group, request.index, request.began_us);
+    times.entry = recorded_times(request.group, request.index, request.began_us);
   }
-  const auto found = requests_.find(id);
-  if (found == requests_.end()) return times;
+  const auto found = traced_requests_.find(id);
+  if (found == traced_requests_.end()) return times;
   times.steps = found->second.steps;
   for (RequestStep& step : times.steps) {
     if (step.round != 0) step.peers = heartbeat_times_of(step);
@@ -540,14 +542,14 @@ inline RequestTimes RaftRecorder::times_of(std::uint64_t id, const AnsweredReque
 
 // Returns when each peer was sent the heartbeat round `step.round`, and when the peer replied. A
 // reply to a later round also counts, because a reply names only the latest round received.
-inline std::vector<PeerTimes> RaftRecorder::heartbeat_times_of(const RequestStep& step) const {
-  std::vector<PeerTimes> peers;
+inline std::vector<PeerRoundTrip> RaftRecorder::heartbeat_times_of(const RequestStep& step) const {
+  std::vector<PeerRoundTrip> peers;
   for (std::size_t i = 0; i < event_ring_.size(); ++i) {
     const RecordedEvent& event = event_ring_[(oldest_event_position_ + i) % event_ring_.size()];
     if (event.group != step.group || event.at_us < step.began_us || event.round < step.round) {
       continue;
     }
-    const auto peer = std::ranges::find(peers, event.peer, &PeerTimes::id);
+    const auto peer = std::ranges::find(peers, event.peer, &PeerRoundTrip::id);
     if (event.kind == RaftEvent::Kind::kSent && peer == peers.end()) {
       peers.push_back({event.peer, event.at_us});
     }
@@ -561,23 +563,23 @@ inline std::vector<PeerTimes> RaftRecorder::heartbeat_times_of(const RequestStep
 // Ends the trace of a forwarded request and returns the trace's steps. If the request took less
 // than `request.min_us`, returns only its total time. Such fast requests are traced too, because
 // the forwarding node can't know in advance which requests will be slow.
-inline std::vector<TraceStep> RaftRecorder::end_forwarded(const TraceHandle& request, GroupId group,
-                                                          Index index) {
+inline std::vector<TraceStep> RaftRecorder::end_forwarded_trace(const TraceHandle& request,
+                                                                GroupId group, Index index) {
   const AnsweredRequest answered{.command = "on the leader",
-                                 .began_us = requests_[request.id].began_us,
+                                 .began_us = traced_requests_[request.id].began_us,
                                  .ended_us = now_us(),
                                  .group = group,
                                  .index = index};
   const std::uint64_t took_us = answered.ended_us - answered.began_us;
-  const bool has_steps = index != Index{} || !requests_[request.id].steps.empty();
+  const bool has_steps = index != Index{} || !traced_requests_[request.id].steps.empty();
   std::vector<TraceStep> steps;
-  if (has_steps && took_us >= request.min_us && trace_rate_limit_.try_take(answered.ended_us)) {
-    steps = steps_of(answered, times_of(request.id, answered));
+  if (has_steps && took_us >= request.min_us && trace_rate_limit_.try_acquire(answered.ended_us)) {
+    steps = build_trace_steps(answered, recorded_times(request.id, answered));
   } else {
     steps.push_back({std::string(answered.command), self_, 0, 0, took_us});
   }
-  forget(request.id);
-  end();
+  discard_trace(request.id);
+  stop_recording();
   return steps;
 }
 

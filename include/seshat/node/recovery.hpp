@@ -27,10 +27,10 @@ namespace recovery_detail {
 
 // Returns the membership record of a recovered cluster: it has the id `cluster_id`, and the node
 // `identity` is its only member.
-[[nodiscard]] inline ClusterMembership with_sole_member(ClusterMembership record,
-                                                        const NodeIdentity& identity,
-                                                        const std::string& cluster_id,
-                                                        std::uint64_t now_ms) {
+[[nodiscard]] inline ClusterMembership single_node_membership(ClusterMembership record,
+                                                              const NodeIdentity& identity,
+                                                              const std::string& cluster_id,
+                                                              std::uint64_t now_ms) {
   NodeInfo self = record.members[identity.id];
   const auto founder = identity.origin.founders.find(identity.id);
   if (self.addr.empty() && founder != identity.origin.founders.end()) self.addr = founder->second;
@@ -39,8 +39,8 @@ namespace recovery_detail {
   self.state = MemberState::kActive;
   if (self.joined_at_ms == 0) self.joined_at_ms = now_ms;
   if (self.promoted_at_ms == 0) self.promoted_at_ms = now_ms;
-  self.max_record_version = kRecordVersion;
-  self.capabilities = kOwnCapabilities;
+  self.max_record_version = kNewestRecordVersion;
+  self.capabilities = kThisBuildCapabilities;
 
   record.members = {{identity.id, std::move(self)}};
   record.recovered_from = identity.cluster_id.empty() ? record.cluster_id : identity.cluster_id;
@@ -53,16 +53,16 @@ namespace recovery_detail {
 
 // Plans the recovery of the shards: resolves open transactions, assigns the keys to the surviving
 // shards, and removes the other shards from `map`.
-[[nodiscard]] inline Result<void> plan_shard_recovery(const Survivor& survivor, ShardMap& map,
+[[nodiscard]] inline Result<void> plan_shard_recovery(const SurvivingNode& survivor, ShardMap& map,
                                                       RecoveryPlan& plan) {
   const RoutingTable routing(map);
   const auto has_replica = [&](GroupId id) {
     return id == kFirstDataGroup ||
            (survivor.groups.contains(id) && survivor.groups.at(id).has_replica());
   };
-  bool has_one_shard = map.shards.size() == 1 && routing.has_one_owner() && !map.plan;
+  bool has_one_shard = map.shards.size() == 1 && routing.is_unsharded_cluster() && !map.plan;
   for (const auto& [id, group] : survivor.groups) {
-    if (routing.find(id) != nullptr || !group.has_replica() ||
+    if (routing.find_group(id) != nullptr || !group.has_replica() ||
         std::ranges::count(map.retired, id) != 0)
       continue;
     // Retire a group that the shard map does not list. A joining node can have such groups, because
@@ -72,20 +72,20 @@ namespace recovery_detail {
   // The survivor's shard map may have missed an entire reshard, so also check the rows and the log
   // of the first shard for signs of moved keys.
   Ownership ownership;
-  const Survivor::Group& first = survivor.groups.at(kFirstDataGroup);
+  const SurvivingNode::Group& first = survivor.groups.at(kFirstDataGroup);
   has_one_shard = has_one_shard && read_ownership(*first.rows, ownership) && ownership.move == 0 &&
                   std::ranges::none_of(first.log.entries, [](const raft::Entry& entry) {
                     const Result<Operation> operation =
-                        codec::decode_operation(detail::payload(entry));
+                        codec::decode_operation(detail::entry_payload(entry));
                     return operation && operation->type == OperationType::kMoveStep;
                   });
   if (has_one_shard) return {};
 
-  RecoveredShards shards(map, plan);
+  ShardReconciler shards(map, plan);
   Result<void> done;
   for (const GroupInfo& info : groups_of(map)) {
     if (done && info.kind == GroupKind::kData && has_replica(info.id))
-      done = shards.add(info.id, survivor.groups.at(info.id));
+      done = shards.load_and_replay_shard(info.id, survivor.groups.at(info.id));
   }
   if (done) done = shards.resolve_transactions();
   if (done) done = shards.assign_keys();
@@ -93,7 +93,7 @@ namespace recovery_detail {
     if (!has_replica(shard.id)) map.retired.push_back(shard.id);
   }
   std::erase_if(map.shards, [&](const GroupInfo& shard) { return !has_replica(shard.id); });
-  if (is_moving(map)) {
+  if (has_pending_key_moves(map)) {
     map.plan->targets.clear();
     map.plan->is_cancelled = true;
     map.move.reset();
@@ -104,48 +104,50 @@ namespace recovery_detail {
 // Plans the recovery of the SQL group. The group's Raft log is kept if this node's PostgreSQL
 // database can continue it without help from another node. Otherwise a new log begins, as after a
 // restore.
-[[nodiscard]] inline Result<void> plan_sql_recovery(const Survivor& survivor, GroupId id,
+[[nodiscard]] inline Result<void> plan_sql_recovery(const SurvivingNode& survivor, GroupId id,
                                                     ClusterMembership& record, RecoveryPlan& plan) {
   const bool had_database = std::exchange(record.sql_founder, 0) != 0 || record.has_restored_sql;
-  const Result<sql::Copy> copy = sql::decode<sql::Copy>(survivor.sql_metadata);
-  const bool has_copy = copy && copy->kind != sql::Copy::Kind::kNone;
+  const Result<sql::LocalCopyMetadata> copy =
+      sql::decode<sql::LocalCopyMetadata>(survivor.sql_metadata);
+  const bool has_copy = copy && copy->kind != sql::LocalCopyMetadata::Kind::kNone;
   record.has_restored_sql = has_copy;
   const auto found = survivor.groups.find(id);
   const bool has_log = found != survivor.groups.end() && found->second.has_replica();
-  sql::WalLog log;
-  std::optional<TrialBatch> rows;
+  sql::WalMetadata log;
+  std::optional<DryRunBatch> rows;
   if (has_log) {
-    const Survivor::Group& group = found->second;
-    SqlMachine machine([&](const sql::WalLog& now, Term) { log = now; });
+    const SurvivingNode::Group& group = found->second;
+    SqlStateMachine machine([&](const sql::WalMetadata& now, Term) { log = now; });
     if (const auto state = machine.restore(*group.rows); !state) return state.error();
-    machine.committed();
-    if (Result<void> done = replay(machine, group.log.entries, group.state.applied_index,
-                                   rows.emplace(*group.rows));
+    machine.on_batch_visible();
+    if (Result<void> done = replay_log_entries(
+            machine, group.log.entries, group.state.applied_index, rows.emplace(*group.rows));
         !done)
       return done;
   }
-  const sql::CopyRole role = has_copy ? role_of(*copy, log) : sql::CopyRole::kNone;
+  const sql::CopyRole role = has_copy ? eligible_role(*copy, log) : sql::CopyRole::kNone;
   if (role == sql::CopyRole::kReplica || role == sql::CopyRole::kPrimary) return {};
   if (has_copy) {
-    if (role != sql::CopyRole::kUnknown) plan.losses.sql = RecoveryLosses::Sql::kLaterCommits;
-    const sql::Token token = fnv1a(record.cluster_id) | 1;
-    plan.sql_metadata = sql::encode(sql::Copy{sql::Copy::Kind::kPrimary, token, token});
+    if (role != sql::CopyRole::kUnknown) plan.losses.sql = RecoveryLosses::SqlLoss::kLaterCommits;
+    const sql::RandomId token = fnv1a(record.cluster_id) | 1;
+    plan.sql_metadata =
+        sql::encode(sql::LocalCopyMetadata{sql::LocalCopyMetadata::Kind::kPrimary, token, token});
   } else if (had_database || log.is_established) {
-    plan.losses.sql = RecoveryLosses::Sql::kAll;
+    plan.losses.sql = RecoveryLosses::SqlLoss::kAll;
   }
 
   if (!has_log) return {};
-  SqlMachine::forget_database(*rows, log);
-  plan.restarts[id] = {found->second.state, rows->take_changes()};
+  SqlStateMachine::reset_wal(*rows, log);
+  plan.recovered_groups[id] = {found->second.state, rows->take_changes()};
   return {};
 }
 
 // Plans to make this node the group's only voter, which commits all entries in its log.
-inline void make_only_voter(GroupId id, const Survivor::Group& group, RecoveryPlan& plan) {
+inline void plan_sole_voter(GroupId id, const SurvivingNode::Group& group, RecoveryPlan& plan) {
   const raft::Configuration alone{{plan.identity.id}, {}, {}};
   const Term term{group.log.hard_state.term.value + 1};
-  const auto restart = plan.restarts.find(id);
-  if (restart == plan.restarts.end()) {
+  const auto restart = plan.recovered_groups.find(id);
+  if (restart == plan.recovered_groups.end()) {
     raft::Entry& entry = plan.entries_to_append[id] = {term, group.last_index() + 1,
                                                        raft::EntryType::kConfigChange, nullptr};
     entry.configuration = std::make_shared<const raft::Configuration>(alone);
@@ -156,25 +158,27 @@ inline void make_only_voter(GroupId id, const Survivor::Group& group, RecoveryPl
       std::max(state.applied_index, group.last_index()) + 1;
   state.applied_term = term;
   state.configuration = alone;
-  rows[std::string(id == kSystemGroup ? kSystemStateKey : kDataStateKey)] = codec::encode(state);
+  rows[std::string(id == kSystemGroup ? kSystemStateKey : kMachineStateRowKey)] =
+      codec::encode(state);
 }
 
 }  // namespace recovery_detail
 
 template <class>
-Result<RecoveryPlan> plan_recovery(const Survivor& survivor, const std::string& cluster_id,
+Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::string& cluster_id,
                                    std::uint64_t now_ms) {
-  const Survivor::Group& system = survivor.groups.at(kSystemGroup);
-  TrialBatch records(*system.rows);
-  SystemMachine machine;
+  const SurvivingNode::Group& system = survivor.groups.at(kSystemGroup);
+  DryRunBatch records(*system.rows);
+  SystemStateMachine machine;
   if (const auto state = machine.restore(records); !state) return state.error();
-  if (Result<void> done = replay(machine, system.log.entries, system.state.applied_index, records);
+  if (Result<void> done =
+          replay_log_entries(machine, system.log.entries, system.state.applied_index, records);
       !done)
     return done.error();
   const auto old = read_membership(records);
   Result<ShardMap> map = newest_shard_map(survivor);
   if (!old || !map) return old ? map.error() : old.error();
-  ClusterMembership record = recovery_detail::with_sole_member(
+  ClusterMembership record = recovery_detail::single_node_membership(
       old->value_or(ClusterMembership{}), survivor.identity, cluster_id, now_ms);
   const NodeId self = survivor.identity.id;
   RecoveryPlan plan;
@@ -191,20 +195,20 @@ Result<RecoveryPlan> plan_recovery(const Survivor& survivor, const std::string& 
   if (!done) return done.error();
   // A node that has only just joined has no shard map yet, so all keys are reported as lost.
   if (const auto known = read_shard_map(records);
-      survivor.identity.origin.joins() && known && !*known)
-    plan.losses.keys = founding_map(1).shards[0].keys();
+      survivor.identity.origin.has_join_address() && known && !*known)
+    plan.losses.keys = initial_shard_map(1).shards[0].keys();
   map->leaving.clear();
   for (GroupInfo& shard : map->shards) {
     shard.replicas = {self};
     if (shard.preferred_leader != NodeId{}) shard.preferred_leader = self;
   }
-  plan.restarts[kSystemGroup] = {system.state,
-                                 {{std::string(kMembershipKey), codec::encode(record)},
-                                  {std::string(kShardMapKey), codec::encode(*map)}}};
-  plan.restarts[kSystemGroup].state.applied_index = Index{map->epoch - 1};
+  plan.recovered_groups[kSystemGroup] = {system.state,
+                                         {{std::string(kMembershipKey), codec::encode(record)},
+                                          {std::string(kShardMapKey), codec::encode(*map)}}};
+  plan.recovered_groups[kSystemGroup].state.applied_index = Index{map->epoch - 1};
   for (const GroupInfo& info : groups_of(*map)) {
     if (survivor.groups.contains(info.id))
-      recovery_detail::make_only_voter(info.id, survivor.groups.at(info.id), plan);
+      recovery_detail::plan_sole_voter(info.id, survivor.groups.at(info.id), plan);
   }
   return plan;
 }

@@ -14,12 +14,12 @@
 namespace seshat::refusals {
 
 // Returns the MOVED error that redirects a client to the leader, or "" if its address is unknown.
-inline std::string moved_error_text(const Membership& membership, Config::Moved form, Slot slot,
-                                    NodeId leader, bool by_tls) {
+inline std::string moved_error_text(const Membership& membership, Config::MovedReplyFormat form,
+                                    Slot slot, NodeId leader, bool by_tls) {
   const std::string addr = membership.client_addr(leader);
   // Never redirect to this node or to an unknown leader: clients follow MOVED without checking it.
   if (leader == NodeId{} || leader == membership.self().node_id || addr.empty()) return {};
-  if (form == Config::Moved::kRedis) {
+  if (form == Config::MovedReplyFormat::kRedis) {
     const HostPort address = split_address(addr).value_or(HostPort{});
     const std::uint16_t tls_port = by_tls ? membership.client_tls_port(leader) : 0;
     // As in Redis, an IPv6 address gets no brackets: clients split the address at the last colon.
@@ -38,17 +38,17 @@ inline std::string not_voting_error_text(const Membership& membership) {
 }
 
 // The state of this node that error_text() needs.
-struct RefusingNode {
+struct RefusalContext {
   const ClusterMember& cluster;
-  const Replica& replica;     // this node's replica of the group that refused the request
-  Config::Moved moved;        // the format of MOVED errors
-  bool is_restoring = false;  // the replica is restoring a snapshot
-  bool has_failed = false;    // this node's storage has failed
+  const Replica& replica;  // this node's replica of the group that refused the request
+  Config::MovedReplyFormat moved_format;  // the format of MOVED errors
+  bool is_restoring = false;              // the replica is restoring a snapshot
+  bool has_failed = false;                // this node's storage has failed
 };
 
 // Returns the error that a client gets for `refusal`. `slot` goes into a MOVED error; pass nullopt
 // if the request can't be redirected.
-inline std::string error_text(const RefusingNode& node, std::optional<Slot> slot, Refusal refusal,
+inline std::string error_text(const RefusalContext& node, std::optional<Slot> slot, Refusal refusal,
                               bool by_tls) {
   const GroupId group = node.replica.group();
   const Placement& placement = node.cluster.placement();
@@ -74,7 +74,7 @@ inline std::string error_text(const RefusingNode& node, std::optional<Slot> slot
     case Refusal::kRetry:
       return std::string(kv::kTryAgain);
     case Refusal::kNoQuorum:
-      if (placement.has_replica(group) ? !node.cluster.reaches_majority(node.replica)
+      if (placement.has_replica(group) ? !node.cluster.can_reach_majority(node.replica)
                                        : placement.remote_leader(group)->lacks_quorum) {
         // Clients do not retry after NOQUORUM, so send it only when this node can be sure.
         if (!node.cluster.knows_peer_liveness()) break;
@@ -89,7 +89,8 @@ inline std::string error_text(const RefusingNode& node, std::optional<Slot> slot
   }
   const NodeId leader = placement.leader(group);
   std::string moved =
-      slot ? moved_error_text(node.cluster.membership(), node.moved, *slot, leader, by_tls) : "";
+      slot ? moved_error_text(node.cluster.membership(), node.moved_format, *slot, leader, by_tls)
+           : "";
   if (!moved.empty()) return moved;
   if (placement.has_replica(group) && node.is_restoring) {
     return "LOADING this node is restoring a snapshot and does not know the leader";

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/shard.hpp - one data shard on one node: a Raft group, its keys, and the duties of its
 // leader.
-//   propose(operation) ── stamped by the leader's clock ──> Replica ──> KeyValueMachine
+//   propose(operation) ── stamped by the leader's clock ──> Replica ──> KeyValueStateMachine
 //   tick()             ── expired keys ──> an operation that removes them
 //
 // Threads: the loop. Needs: cluster/replica.hpp, kv.hpp, store/storage.hpp.
@@ -48,70 +48,72 @@ class Shard final : public Group {
     // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
     // Receives the keyspace notifications and script messages that applied entries have produced.
-    std::function<void(GroupId, std::span<const KeyEvent>)> notify;
+    std::function<void(GroupId, std::span<const KeyEvent>)> on_key_events;
   };
 
   Shard(GroupId id, Environment environment)
       : id_(id),
         environment_(std::move(environment)),
         leader_clock_([&clock = environment_.clock] { return clock.wall_ms(); }) {
-    machine_.set_on_events([this](std::vector<KeyEvent> events) {
+    state_machine_.set_key_event_handler([this](std::vector<KeyEvent> events) {
       environment_.post([this, events = std::move(events)] { publish_key_events(events); });
     });
   }
 
-  [[nodiscard]] StateMachine& machine() override { return machine_; }
+  [[nodiscard]] StateMachine& state_machine() override { return state_machine_; }
   void start(StartOptions with) override {
     // If only some members have a replica of this shard, a joining node must start from a snapshot.
     // An earlier node with the same id may have been a voter, so the old configurations in the log
     // would mislead the new node.
     const bool is_new =
-        with.restored.base_index == Index{} && with.restored.entries.empty() && with.joins;
-    with.restored.is_empty = machine_.was_dropped() || (is_new && with.environment.is_placed);
+        with.restored.base_index == Index{} && with.restored.entries.empty() && with.is_joining;
+    with.restored.is_empty =
+        state_machine_.is_replica_dropped() || (is_new && with.environment.is_placed);
     Group::start(std::move(with));
     last_restored_index_ = raft().log().last_index();
     started_at_ms_ = caught_up_at_ms_ = load_measured_at_ms_ = environment_.clock.now_ms();
     last_measured_index_ = raft().last_applied();
   }
-  void set_key_event_classes(KeyEventClasses classes) { machine_.set_event_classes(classes); }
-  [[nodiscard]] KeyEventClasses key_event_classes() const { return machine_.event_classes(); }
+  void set_key_event_classes(KeyEventClasses classes) { state_machine_.set_event_classes(classes); }
+  [[nodiscard]] KeyEventClasses key_event_classes() const { return state_machine_.event_classes(); }
 
   [[nodiscard]] GroupId id() const { return id_; }
 
   // ---- the event loop
   void tick() override {
-    machine_.uses().set_now(environment_.clock.now_ms());
-    apply_lag_.note(environment_.clock.now_ms(), raft().leader() != NodeId{}, known_commit_index(),
-                    raft().last_applied());
-    if (behind_ms() <= kMaxLagMs) caught_up_at_ms_ = environment_.clock.now_ms();
-    commit_stall_.note(environment_.clock.now_ms(),
-                       raft().log_is_full() || raft().log().last_index() > raft().commit_index(),
-                       raft().commit_index());
+    state_machine_.key_access_times().set_current_time(environment_.clock.now_ms());
+    apply_lag_.record_sample(environment_.clock.now_ms(), raft().leader() != NodeId{},
+                             known_commit_index(), raft().last_applied());
+    if (apply_lag_ms() <= kMaxLagMs) caught_up_at_ms_ = environment_.clock.now_ms();
+    commit_stall_detector_.record_sample(
+        environment_.clock.now_ms(),
+        raft().log_is_full() || raft().log().last_index() > raft().commit_index(),
+        raft().commit_index());
     remove_expired_keys();
     measure_load();
   }
-  void end_iteration(bool holds_proposals) override {
-    if (!locks_.is_idle()) update_locks();
-    replica_->pump(holds_proposals);
-    if (!locks_.is_idle()) {  // pump() may have applied entries that release locks
-      update_locks();
-      replica_->pump(holds_proposals);
+  void end_loop_iteration(bool holds_proposals) override {
+    if (!lock_queue_.is_idle()) update_lock_queue();
+    replica_->process_ready(holds_proposals);
+    if (!lock_queue_.is_idle()) {  // process_ready() may have applied entries that release locks
+      update_lock_queue();
+      replica_->process_ready(holds_proposals);
     }
-    if (expiry_.has_more()) remove_expired_keys();
+    if (expiry_scheduler_.has_more_expired_keys()) remove_expired_keys();
     if (raft().is_leader()) last_term_as_leader_ = raft().current_term();
     if (!std::exchange(was_leader_, raft().is_leader()) || was_leader_) return;
     leadership_ended_at_ms_ = environment_.clock.now_ms();
-    had_writes_at_step_down_ = state_time_ms() != 0;
+    had_writes_at_step_down_ = last_applied_time_ms() != 0;
   }
-  // Adds the shard's state hashes and received_move() to the status that is sent to peers.
-  void add_to(GroupStatus& status) const override {
-    status.digests = machine_.digests().read();
-    status.received_move = received_move();
+  // Adds the shard's state hashes and last_received_move() to the status that is sent to peers.
+  void fill_status(GroupStatus& status) const override {
+    status.digests = state_machine_.digests().recent_digests();
+    status.received_move = last_received_move();
   }
   // Returns the number of the latest move (a transfer of keys between shards) whose rows this
   // replica has received completely.
-  [[nodiscard]] std::uint64_t received_move() const {
-    const Ownership& own = *guard().current()->ownership;
+  [[nodiscard]] std::uint64_t last_received_move() const {
+    const Ownership& own = *access_state().current()->ownership;
     return own.role == Ownership::Role::kReceiving && !own.is_closed ? own.move - 1 : own.move;
   }
 
@@ -121,10 +123,10 @@ class Shard final : public Group {
                                      : raft().is_leader();
   }
   // The longest time that a client's SCAN iteration is assumed to take.
-  static constexpr std::uint64_t kLongestScanMs = 15 * 60'000ULL;
+  static constexpr std::uint64_t kMaxScanDurationMs = 15 * 60'000ULL;
   // Returns whether this node may have led the shard in the last `ms` milliseconds. If the shard
   // had received any write before this node stepped down, `ms` is raised to at least
-  // kLongestScanMs. See ReplicatedStore::was_master.
+  // kMaxScanDurationMs. See ReplicatedStore::was_master_within.
   [[nodiscard]] bool has_led_within(std::uint64_t ms) const {
     const std::uint64_t ago_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
     // A restarted node does not know whether it was the leader, so it assumes so for a minute.
@@ -132,51 +134,63 @@ class Shard final : public Group {
         last_restored_index_ != Index{} && environment_.clock.now_ms() < started_at_ms_ + 60'000;
     return was_leader_ || may_have_led ||
            (leadership_ended_at_ms_ != 0 &&
-            ago_ms <= std::max(ms, had_writes_at_step_down_ ? kLongestScanMs : 0));
+            ago_ms <= std::max(ms, had_writes_at_step_down_ ? kMaxScanDurationMs : 0));
   }
 
   // ---- clients
   // Adds the leader's timestamp to `operation` and proposes it; see Replica::propose.
   Index propose(Operation operation, Waiter& waiter);
   // Returns the record of which keys the shard owns and which of them are locked.
-  [[nodiscard]] const SharedGuard& guard() const { return machine_.guard(); }
+  [[nodiscard]] const PublishedAccessState& access_state() const {
+    return state_machine_.access_state();
+  }
   // Returns the recorder of writes to keys that are moving to another shard.
-  [[nodiscard]] ChangeRecorder& recorder() { return machine_.recorder(); }
+  [[nodiscard]] ChangeRecorder& change_recorder() { return state_machine_.change_recorder(); }
   // Returns the highest timestamp of the entries that this node has applied.
-  [[nodiscard]] std::uint64_t state_time_ms() const { return machine_.time_ms(); }
+  [[nodiscard]] std::uint64_t last_applied_time_ms() const {
+    return state_machine_.applied_time_ms();
+  }
   // Returns the timestamp that an entry would get now. It is meaningful only on the leader.
   [[nodiscard]] std::uint64_t leader_time_ms() const {
-    return leader_clock_.stamp_ms(raft().current_term(), environment_.clock.now_ms(),
-                                  machine_.time_ms());
+    return leader_clock_.next_timestamp_ms(raft().current_term(), environment_.clock.now_ms(),
+                                           state_machine_.applied_time_ms());
   }
   // Returns the work of all entries applied since startup, in the unit of max_steps_per_write.
-  [[nodiscard]] std::uint64_t applied_steps() const { return machine_.applied_steps(); }
+  [[nodiscard]] std::uint64_t total_work_steps() const { return state_machine_.total_work_steps(); }
   // Starts to collect the keys that gain elements, for blocked clients (BLPOP). Returns false if
   // collecting starts too late for the log entries that are being applied right now.
-  [[nodiscard]] bool report_gained_keys() { return machine_.gains().listen(); }
+  [[nodiscard]] bool start_tracking_ready_keys() {
+    return state_machine_.ready_key_reports().enable_reporting();
+  }
   // Returns and clears the collected keys that have gained elements, for waking blocked clients.
-  [[nodiscard]] GainedKeys take_gained_keys() {
-    return machine_.gains().take(raft().last_applied());
+  [[nodiscard]] ReadyKeys take_ready_keys() {
+    return state_machine_.ready_key_reports().take_reports_up_to(raft().last_applied());
   }
   // Starts to collect changed keys, for client-side caching. Returns false if the changes of the
   // log entries that are being applied right now will be missed.
-  [[nodiscard]] bool report_changed_keys() { return machine_.changes().listen(); }
+  [[nodiscard]] bool start_tracking_changed_keys() {
+    return state_machine_.change_reports().enable_reporting();
+  }
   [[nodiscard]] ChangedKeys take_changed_keys();
   // Stops collecting changed keys for client-side caches.
-  void ignore_changed_keys() { machine_.changes().ignore(); }
-  [[nodiscard]] ChangedUsers take_changed_users() { return machine_.users().take(); }
+  void stop_tracking_changed_keys() { state_machine_.change_reports().disable_reporting(); }
+  [[nodiscard]] ChangedUsers take_changed_users() {
+    return state_machine_.user_changes().take_changes();
+  }
   // Returns the internal id of each Redis database. RocksDB keys contain this id instead of the
   // index that SELECT uses.
-  [[nodiscard]] const DatabaseNumbers& databases() const { return machine_.databases(); }
+  [[nodiscard]] const DatabaseStorageNumbers& database_numbers() const {
+    return state_machine_.database_numbers();
+  }
   // Returns the last access times of keys, for OBJECT IDLETIME.
-  [[nodiscard]] KeyUses& key_uses() { return machine_.uses(); }
+  [[nodiscard]] KeyAccessTimes& key_access_times() { return state_machine_.key_access_times(); }
   // Pauses writes and returns true if the in-memory log is full. See end_write_pause().
-  [[nodiscard]] bool pause_if_full() {
+  [[nodiscard]] bool pause_if_log_full() {
     if (!raft().log_is_full()) return false;
     writes_paused_ = true;
     return true;
   }
-  // Resumes the writes that pause_if_full() has paused, if the log has room again. Returns whether
+  // Resumes the writes that pause_if_log_full() has paused, if the log has room again. Returns whether
   // they resumed. A quarter of the log's memory must be free, so that the next write does not pause
   // them again.
   [[nodiscard]] bool end_write_pause() {
@@ -187,14 +201,14 @@ class Shard final : public Group {
   }
   // Returns the size of the largest change by a single log entry since this function last ran.
   [[nodiscard]] std::uint64_t take_largest_change_bytes() {
-    return machine_.take_largest_change_bytes();
+    return state_machine_.take_largest_change_bytes();
   }
   // Returns how many other voters have all committed entries, or nullopt if this node does not
   // lead.
-  [[nodiscard]] std::optional<std::size_t> caught_up_replicas() const;
+  [[nodiscard]] std::optional<std::size_t> caught_up_replica_count() const;
 
   // Returns how many expired keys this node has removed as the leader.
-  [[nodiscard]] std::uint64_t keys_expired() const { return expiry_.removed(); }
+  [[nodiscard]] std::uint64_t keys_expired() const { return expiry_scheduler_.removed_key_count(); }
   // Returns how many entries were applied in about the last second.
   [[nodiscard]] std::uint64_t entries_per_sec() const { return entries_per_sec_; }
   // Returns the highest commit index that this node knows. It may be beyond the end of its log.
@@ -202,12 +216,12 @@ class Shard final : public Group {
     return std::max(raft().commit_index(), raft().leader_commit_index());
   }
   // Returns whether writes have waited for seconds without a commit.
-  [[nodiscard]] bool is_stalled() const {
-    return commit_stall_.is_stalled(environment_.clock.now_ms());
+  [[nodiscard]] bool is_commit_stalled() const {
+    return commit_stall_detector_.is_stalled(environment_.clock.now_ms());
   }
   // Returns how far this node lags behind the leader; see node/delays.hpp.
-  [[nodiscard]] std::uint64_t behind_ms() const {
-    return apply_lag_.behind_ms(environment_.clock.now_ms(), raft().last_applied());
+  [[nodiscard]] std::uint64_t apply_lag_ms() const {
+    return apply_lag_.lag_ms(environment_.clock.now_ms(), raft().last_applied());
   }
 
  private:
@@ -216,16 +230,18 @@ class Shard final : public Group {
   static constexpr std::uint64_t kMaxLagMs = 1000;
   static constexpr std::uint64_t kMaxStaleCacheMs = 2000;
 
-  // Passes key events to Environment::notify. It skips the events of entries that were already in
+  // Passes key events to Environment::on_key_events. It skips the events of entries that were already in
   // the log at startup, because the node may have published them before it restarted.
   void publish_key_events(const std::vector<KeyEvent>& events) const {
     const auto first = std::ranges::upper_bound(events, last_restored_index_, {}, &KeyEvent::index);
-    environment_.notify(id_, {first, events.end()});
+    environment_.on_key_events(id_, {first, events.end()});
   }
   // Sets the timestamp and cluster version of `operation`, and proposes it to Raft.
-  Index append(Operation&& operation, Waiter& waiter);
+  Index stamp_and_propose(Operation&& operation, Waiter& waiter);
   // Tells the lock queue whether this node is an active leader, and which index it has applied.
-  void update_locks() { locks_.update(raft().is_leader() && !is_stopping_, raft().last_applied()); }
+  void update_lock_queue() {
+    lock_queue_.update(raft().is_leader() && !is_stopping_, raft().last_applied());
+  }
   // Updates entries_per_sec_, the rate of applied log entries, at most once a second.
   void measure_load() {
     const std::uint64_t passed_ms = environment_.clock.now_ms() - load_measured_at_ms_;
@@ -235,37 +251,39 @@ class Shard final : public Group {
     entries_per_sec_ = (last_measured_index_ - before) * 1000 / passed_ms;
   }
   void remove_expired_keys() {
-    if (!raft().is_leader() || is_stopping_ || !machine_.may_expire()) return;
+    if (!raft().is_leader() || is_stopping_ || !state_machine_.can_keys_expire()) return;
     if (std::exchange(expiry_term_, raft().current_term()) != raft().current_term())
-      expiry_.reset();
-    expiry_.add(machine_.take_earliest_new_expiry_ms(), machine_.take_new_expiry_count());
+      expiry_scheduler_.rescan_from_start();
+    expiry_scheduler_.on_index_rows_added(state_machine_.take_earliest_new_expiry_ms(),
+                                          state_machine_.take_new_expiry_count());
     const std::optional<ExpiryScan> scan =
-        expiry_.begin(environment_.clock.now_ms(), leader_time_ms());
+        expiry_scheduler_.begin_scan_if_due(environment_.clock.now_ms(), leader_time_ms());
     if (!scan) return;
     environment_.storage.read_from_disk(
         id_, scan->read_mode, [this, scan = *scan](const OrderedMap& map) {
           environment_.post(
-              [this, found = expired_keys(map, scan)] { propose_expired_key_removal(found); });
+              [this, found = find_expired_keys(map, scan)] { propose_expired_key_removal(found); });
         });
   }
   void propose_expired_key_removal(const ExpiredKeys& found) {
-    expiry_.found(found);
+    expiry_scheduler_.on_scan_result(found);
     std::vector<std::string> numbers;
-    for (std::size_t entry = 0; entry < found.entries(); ++entry)
-      (void)propose(removal_operation(found, numbers, entry), expiry_);
+    for (std::size_t entry = 0; entry < found.log_entry_count(); ++entry)
+      (void)propose(make_removal_operation(found, numbers, entry), expiry_scheduler_);
   }
 
   const GroupId id_;
   Environment environment_;
-  KeyValueMachine machine_;
-  LockQueue locks_{machine_.guard(), environment_.clock, std::bind_front(&Shard::append, this)};
+  KeyValueStateMachine state_machine_;
+  LockQueue lock_queue_{state_machine_.access_state(), environment_.clock,
+                        std::bind_front(&Shard::stamp_and_propose, this)};
   mutable LeaderClock leader_clock_;
   // Schedules the scans that find and remove expired keys.
-  Expiry expiry_;
-  Term expiry_term_;  // the term in which expiry_ was last used
+  ExpiryScheduler expiry_scheduler_;
+  Term expiry_term_;  // the term in which expiry_scheduler_ was last used
   ApplyLag apply_lag_;
   // Detects when the commit index does not advance although writes are pending.
-  CommitStall commit_stall_;
+  CommitStallDetector commit_stall_detector_;
   Index last_restored_index_;  // the end of the log when this node started
   // The time at which this node last was caught up with the leader, or last invalidated its
   // clients' caches.
@@ -289,15 +307,15 @@ class Shard final : public Group {
 
 inline Index Shard::propose(Operation operation, Waiter& waiter) {
   if (is_stopping_ && !ends_transaction(operation)) {
-    waiter.failed(Refusal::kNotLeader);
+    waiter.on_failed(Refusal::kNotLeader);
     return {};
   }
-  if (LockQueue::applies_to(operation) && raft().is_leader())
-    return locks_.propose(std::move(operation), waiter);
-  return append(std::move(operation), waiter);
+  if (LockQueue::is_required_for(operation) && raft().is_leader())
+    return lock_queue_.propose(std::move(operation), waiter);
+  return stamp_and_propose(std::move(operation), waiter);
 }
 
-inline Index Shard::append(Operation&& operation, Waiter& waiter) {
+inline Index Shard::stamp_and_propose(Operation&& operation, Waiter& waiter) {
   // Only the leader sets the timestamp. On a follower, propose() refuses the operation.
   if (raft().is_leader()) operation.time_ms = leader_time_ms();
   operation.cluster_version = environment_.membership.cluster_version();
@@ -309,11 +327,11 @@ inline Index Shard::append(Operation&& operation, Waiter& waiter) {
 // Returns the keys that have changed since the last call. A node that is cut off does not learn of
 // changes, so it reports all keys as changed every kMaxStaleCacheMs until it has caught up.
 inline ChangedKeys Shard::take_changed_keys() {
-  ChangedKeys changed = machine_.changes().take(raft().last_applied());
+  ChangedKeys changed = state_machine_.change_reports().take_reports_up_to(raft().last_applied());
   const std::uint64_t now_ms = environment_.clock.now_ms();
   if (now_ms - caught_up_at_ms_ <= kMaxStaleCacheMs) return changed;
   caught_up_at_ms_ = now_ms;
-  changed.add_all();
+  changed.mark_all_changed();
   return changed;
 }
 
@@ -321,7 +339,7 @@ inline ChangedKeys Shard::take_changed_keys() {
 
 // Counts the other voters that have all committed entries. In a joint configuration, it counts the
 // old and the new voters separately and returns the smaller count.
-inline std::optional<std::size_t> Shard::caught_up_replicas() const {
+inline std::optional<std::size_t> Shard::caught_up_replica_count() const {
   if (!raft().is_leader()) return std::nullopt;
   const std::vector<raft::PeerStatus> peers = raft().peers();
   const auto caught_up = [&](const std::vector<NodeId>& voters) {

@@ -46,7 +46,7 @@ struct ShardReport {
   struct Gain {
     std::uint32_t database = 0;
     std::string key;
-    KeyGain gain;
+    KeyReadiness gain;
   };
   GroupId group;
   Term term;
@@ -62,13 +62,13 @@ struct ShardReport {
 };
 
 // Tells this node's clients which keys a shard has changed, even if the node has no replica of it.
-class ShardReports final : public KeyReports {
+class ShardChangeNotifier final : public KeyChangeReports {
  public:
   // Creates the reports for `shards`. Set `redirects` if clients use the Redis Cluster protocol.
   // Such clients subscribe on every master, so only the shard's leader delivers the keyspace events
   // of a sharded database.
-  ShardReports(Groups& shards, ClusterMember& cluster, Publishing& publishing, const Clock& clock,
-               bool redirects)
+  ShardChangeNotifier(Groups& shards, ClusterMember& cluster, PubSubRelay& publishing,
+                      const Clock& clock, bool redirects)
       : shards_(shards),
         placement_(cluster.placement()),
         publishing_(publishing),
@@ -77,28 +77,28 @@ class ShardReports final : public KeyReports {
         redirects_clients_(redirects) {}
 
   // ---- for the clients of this node
-  [[nodiscard]] bool report_gained_keys(GroupId id) override {
+  [[nodiscard]] bool start_tracking_ready_keys(GroupId id) override {
     set_report_wanted(id, &WantedReports::gained, true);
-    return shards_[id].report_gained_keys();
+    return shards_[id].start_tracking_ready_keys();
   }
   // Turns on the reporting of changed keys. Returns false while changes could still be missed.
-  [[nodiscard]] bool report_changed_keys(GroupId id) override {
+  [[nodiscard]] bool start_tracking_changed_keys(GroupId id) override {
     ShardState& group = state_of(id);
-    if (!group.local_wants.changed && !placement_.has_replica(id)) {
+    if (!group.wanted_locally.changed && !placement_.has_replica(id)) {
       group.first_report_deadline_ms = clock_.now_ms() + kFirstReportTimeoutMs;
     }
     set_report_wanted(id, &WantedReports::changed, true);
-    return shards_[id].report_changed_keys() && !awaits_first_report(group);
+    return shards_[id].start_tracking_changed_keys() && !awaits_first_report(group);
   }
-  void ignore_changed_keys(GroupId id) override {
+  void stop_tracking_changed_keys(GroupId id) override {
     ShardState& group = state_of(id);
-    if (group.local_wants.changed) group.changed = {};
+    if (group.wanted_locally.changed) group.changed = {};
     set_report_wanted(id, &WantedReports::changed, false);
     const auto wants = [](const auto& listener) { return listener.second.wants.changed; };
-    if (std::ranges::none_of(group.listeners, wants)) shards_[id].ignore_changed_keys();
+    if (std::ranges::none_of(group.listeners, wants)) shards_[id].stop_tracking_changed_keys();
   }
-  [[nodiscard]] GainedKeys take_gained_keys(GroupId id) override {
-    if (!placement_.is_placed(id)) return shards_[id].take_gained_keys();
+  [[nodiscard]] ReadyKeys take_ready_keys(GroupId id) override {
+    if (!placement_.is_placed(id)) return shards_[id].take_ready_keys();
     distribute_collected_keys(id);
     return std::exchange(state_of(id).gained, {});
   }
@@ -113,21 +113,21 @@ class ShardReports final : public KeyReports {
   // nodes have a replica of the shard, its leader also sends the events to all non-voters.
   void distribute_events(GroupId id, std::span<const KeyEvent> events);
   // Handles an encoded ShardReport from a shard's leader.
-  void receive(std::string_view body);
+  void receive_report(std::string_view body);
   // Records which reports the node `from` requests in its status.
   void update_listeners(NodeId from, const NodeStatus& status);
   // Handles a change of the shard's replicas or leader. Call it when Placement::refresh() has
   // returned `id`.
-  void placement_changed(GroupId id) {
+  void on_placement_changed(GroupId id) {
     ShardState& group = state_of(id);
-    const std::uint64_t number = placement_.replica_number(id);
+    const std::uint64_t number = placement_.replica_generation(id);
     if (std::exchange(group.replica_number, number) != number) group.has_missed_reports = true;
     // Send the status again, so that a new leader learns which reports this node wants.
-    is_status_dirty_ = is_status_dirty_ || (number == 0 && group.local_wants != WantedReports{});
+    is_status_dirty_ = is_status_dirty_ || (number == 0 && group.wanted_locally != WantedReports{});
   }
   void tick();
   // Distributes the key changes of this loop iteration, for each shard that other nodes listen to.
-  void end_iteration() {
+  void end_loop_iteration() {
     if (!has_listeners_) return;
     for (const auto& shard : shards_.shards()) {
       if (!state_of(shard->id()).listeners.empty()) distribute_collected_keys(shard->id());
@@ -135,22 +135,23 @@ class ShardReports final : public KeyReports {
   }
 
   // ---- this node's status
-  void add_to(NodeStatus& own) {
+  void fill_status(NodeStatus& own) {
     for (GroupStatus& status : own.groups) {
-      status.wants_gained_keys = status.lacks_replica && state_of(status.group).local_wants.gained;
+      status.wants_gained_keys =
+          status.lacks_replica && state_of(status.group).wanted_locally.gained;
       status.wants_changed_keys =
-          status.lacks_replica && state_of(status.group).local_wants.changed;
+          status.lacks_replica && state_of(status.group).wanted_locally.changed;
     }
   }
   // Returns whether this node's status must be sent again, and clears that flag.
-  [[nodiscard]] bool take_dirty() { return std::exchange(is_status_dirty_, false); }
+  [[nodiscard]] bool take_status_changed() { return std::exchange(is_status_dirty_, false); }
 
  private:
   static constexpr std::uint64_t kKeepaliveIntervalMs = 500;
   // How long a node without a replica waits for the leader's next report.
-  static constexpr std::uint64_t kMaxSilenceMs = 2'000;
+  static constexpr std::uint64_t kReportTimeoutMs = 2'000;
   // How long a former leader keeps sending events. It may apply its last entries as a follower.
-  static constexpr std::uint64_t kFormerLeaderEventsMs = 1'000;
+  static constexpr std::uint64_t kFormerLeaderGraceMs = 1'000;
   // How long a node without a replica of a shard waits for the shard's first report of changed
   // keys.
   static constexpr std::uint64_t kFirstReportTimeoutMs = 200;
@@ -163,7 +164,7 @@ class ShardReports final : public KeyReports {
     friend bool operator==(const WantedReports&, const WantedReports&) = default;
   };
   // Another node that has asked this leader for reports.
-  struct Listener {
+  struct ListeningNode {
     WantedReports wants;
     WantedReports last_sent_kinds = {};  // the kinds of keys that the last report covered
     std::uint64_t number = 0;            // sequence number of the last report
@@ -171,14 +172,14 @@ class ShardReports final : public KeyReports {
   };
   // The state of the reports about one shard's gained and changed keys.
   struct ShardState {
-    WantedReports local_wants;  // the reports that the clients of this node need
-    GainedKeys gained;    // keys that have gained elements, until take_gained_keys() takes them
+    WantedReports wanted_locally;  // the reports that the clients of this node need
+    ReadyKeys gained;     // keys that have gained elements, until take_ready_keys() takes them
     ChangedKeys changed;  // changed keys, until take_changed_keys() takes them
     bool has_missed_reports = false;
     std::uint64_t replica_number = 1;  // changes when this node gains or loses its replica
     Index last_delivered_index;        // the last entry whose events were delivered
     // The next two fields are used only on the shard's leader.
-    std::map<NodeId, Listener> listeners;
+    std::map<NodeId, ListeningNode> listeners;
     std::uint64_t sends_events_until_ms = 0;
     // The remaining fields are used only on a node without a replica. `term` and `number` identify
     // the last report that the node has received.
@@ -192,7 +193,8 @@ class ShardReports final : public KeyReports {
   // Sets whether this node wants the kind of key report `what` for shard `id`. A node without a
   // replica of the shard announces the change in its next status.
   void set_report_wanted(GroupId id, bool WantedReports::* what, bool is_wanted) {
-    const bool has_changed = std::exchange(state_of(id).local_wants.*what, is_wanted) != is_wanted;
+    const bool has_changed =
+        std::exchange(state_of(id).wanted_locally.*what, is_wanted) != is_wanted;
     if (!has_changed || placement_.has_replica(id)) return;
     is_status_dirty_ = true;
     state_of(id).last_report_ms = clock_.now_ms();
@@ -206,27 +208,27 @@ class ShardReports final : public KeyReports {
   // Makes the shard record which keys change or gain elements, as `wants` selects. Returns false if
   // the recording misses the log entries that are being applied right now.
   [[nodiscard]] bool start_collecting_keys(GroupId id, WantedReports wants) {
-    const bool has_gains = !wants.gained || shards_[id].report_gained_keys();
-    return (!wants.changed || shards_[id].report_changed_keys()) && has_gains;
+    const bool has_gains = !wants.gained || shards_[id].start_tracking_ready_keys();
+    return (!wants.changed || shards_[id].start_tracking_changed_keys()) && has_gains;
   }
   // Takes the key changes that the shard has collected, and passes them to the nodes that want
   // them.
   void distribute_collected_keys(GroupId id);
-  [[nodiscard]] static ShardReport make_key_report(const GainedKeys& gained,
+  [[nodiscard]] static ShardReport make_key_report(const ReadyKeys& gained,
                                                    const ChangedKeys& changed, WantedReports wants);
   // Stores the reported keys if this node's blocked or caching clients need them.
-  void keep_for_local_clients(ShardState& group, GainedKeys&& gained, ChangedKeys&& changed) {
-    if (group.local_wants.gained && !gained.empty()) group.gained.add(std::move(gained));
-    if (group.local_wants.changed && !changed.empty()) group.changed.add(std::move(changed));
+  void keep_for_local_clients(ShardState& group, ReadyKeys&& gained, ChangedKeys&& changed) {
+    if (group.wanted_locally.gained && !gained.empty()) group.gained.add(std::move(gained));
+    if (group.wanted_locally.changed && !changed.empty()) group.changed.add(std::move(changed));
   }
-  void send(NodeId to, const ShardReport& report) {
+  void send_report(NodeId to, const ShardReport& report) {
     cluster_.send(to, {MessageKind::kShardReport, protobuf::encode<proto::ShardReport>(report)});
   }
-  void deliver_events(GroupId id, std::span<const KeyEvent> events);
+  void deliver_events_locally(GroupId id, std::span<const KeyEvent> events);
 
   Groups& shards_;
   const Placement& placement_;
-  Publishing& publishing_;
+  PubSubRelay& publishing_;
   ClusterMember& cluster_;
   const Clock& clock_;
   const bool redirects_clients_;
@@ -243,14 +245,15 @@ class ShardReports final : public KeyReports {
 
 // ---- Keys ---------------------------------------------------------------------------------------
 
-inline void ShardReports::distribute_collected_keys(GroupId id) {
+inline void ShardChangeNotifier::distribute_collected_keys(GroupId id) {
   ShardState& group = state_of(id);
-  if (group.has_missed_reports && start_collecting_keys(id, group.local_wants)) {
+  if (group.has_missed_reports && start_collecting_keys(id, group.wanted_locally)) {
     group.has_missed_reports = false;
-    group.gained.has_all = group.local_wants.gained;
-    if (group.local_wants.changed && !awaits_first_report(group)) group.changed.add_all();
+    group.gained.all_keys_changed = group.wanted_locally.gained;
+    if (group.wanted_locally.changed && !awaits_first_report(group))
+      group.changed.mark_all_changed();
   }
-  GainedKeys gained = shards_[id].take_gained_keys();
+  ReadyKeys gained = shards_[id].take_ready_keys();
   ChangedKeys changed = shards_[id].take_changed_keys();
   if (!placement_.has_replica(id)) return;
   for (auto& [node, listener] : group.listeners) {
@@ -271,25 +274,26 @@ inline void ShardReports::distribute_collected_keys(GroupId id) {
     report.term = shards_[id].raft().current_term();
     report.number = ++listener.number;
     listener.last_sent_at_ms = clock_.now_ms();
-    if (shards_[id].raft().is_leader()) send(node, report);
+    if (shards_[id].raft().is_leader()) send_report(node, report);
   }
   keep_for_local_clients(group, std::move(gained), std::move(changed));
 }
 
-inline ShardReport ShardReports::make_key_report(const GainedKeys& gained,
-                                                 const ChangedKeys& changed, WantedReports wants) {
+inline ShardReport ShardChangeNotifier::make_key_report(const ReadyKeys& gained,
+                                                        const ChangedKeys& changed,
+                                                        WantedReports wants) {
   constexpr std::size_t kKeyOverheadBytes = 16;  // bytes per key, in addition to its name
   ShardReport report;
   std::size_t size_bytes = 0;
   if (wants.gained) {
-    report.has_all_gained = gained.has_all;
-    for (const auto* entry : gained.in_fill_order()) {
+    report.has_all_gained = gained.all_keys_changed;
+    for (const auto* entry : gained.sorted_by_fill_order()) {
       report.gained.push_back({entry->first.first, entry->first.second, entry->second});
       size_bytes += entry->first.second.size() + kKeyOverheadBytes;
     }
   }
   if (wants.changed) {
-    report.has_all_changed = changed.has_all();
+    report.has_all_changed = changed.all_keys_changed();
     for (const auto& [key, index] : changed.keys()) {
       report.changed.push_back(key);
       size_bytes += key.size() + kKeyOverheadBytes;
@@ -300,38 +304,38 @@ inline ShardReport ShardReports::make_key_report(const GainedKeys& gained,
 
 // Handles a report from a shard's leader. If the report is the first from that leader, or if an
 // earlier report was lost, all keys count as changed.
-inline void ShardReports::receive(std::string_view body) {
+inline void ShardChangeNotifier::receive_report(std::string_view body) {
   ShardReport report;
   if (!protobuf::decode<proto::ShardReport>(body, report) || !placement_.is_placed(report.group))
     return;
-  deliver_events(report.group, report.events);
+  deliver_events_locally(report.group, report.events);
   ShardState& group = state_of(report.group);
   if (report.number == 0 || placement_.has_replica(report.group)) return;
   const bool follows = report.term == group.term && report.number == group.number + 1;
   group.term = report.term;
   group.number = report.number;
   group.last_report_ms = clock_.now_ms();
-  GainedKeys gained{.keys = {}, .has_all = report.has_all_gained || !follows};
+  ReadyKeys gained{.keys = {}, .all_keys_changed = report.has_all_gained || !follows};
   for (ShardReport::Gain& each : report.gained) {
     gained.add({each.database, std::move(each.key)}, each.gain);
   }
   ChangedKeys changed;
   const bool is_awaited = awaits_first_report(group);
   if (report.has_all_changed) group.first_report_deadline_ms = 0;
-  if ((report.has_all_changed || !follows) && !is_awaited) changed.add_all();
+  if ((report.has_all_changed || !follows) && !is_awaited) changed.mark_all_changed();
   for (const std::string& key : report.changed) changed.add(key, {});
   keep_for_local_clients(group, std::move(gained), std::move(changed));
 }
 
-inline void ShardReports::update_listeners(NodeId from, const NodeStatus& status) {
+inline void ShardChangeNotifier::update_listeners(NodeId from, const NodeStatus& status) {
   for (const GroupStatus& theirs : status.groups) {
     if (!placement_.is_placed(theirs.group)) continue;
-    std::map<NodeId, Listener>& listeners = state_of(theirs.group).listeners;
+    std::map<NodeId, ListeningNode>& listeners = state_of(theirs.group).listeners;
     const WantedReports wants{theirs.wants_gained_keys, theirs.wants_changed_keys};
     if (wants == WantedReports{} || !shards_[theirs.group].raft().is_leader()) {
       listeners.erase(from);
     } else {
-      Listener& listener = listeners[from];
+      ListeningNode& listener = listeners[from];
       listener.wants = wants;
       listener.last_sent_kinds = {listener.last_sent_kinds.gained && wants.gained,
                                   listener.last_sent_kinds.changed && wants.changed};
@@ -340,21 +344,21 @@ inline void ShardReports::update_listeners(NodeId from, const NodeStatus& status
   }
 }
 
-inline void ShardReports::tick() {
+inline void ShardChangeNotifier::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
   has_listeners_ = false;
   for (const auto& shard : shards_.shards()) {
     ShardState& group = state_of(shard->id());
     const bool leads = shard->raft().is_leader();
-    if (leads) group.sends_events_until_ms = now_ms + kFormerLeaderEventsMs;
+    if (leads) group.sends_events_until_ms = now_ms + kFormerLeaderGraceMs;
     std::erase_if(group.listeners, [&](const auto& listener) {
       return !leads || !cluster_.is_connected(listener.first);
     });
     has_listeners_ = has_listeners_ || !group.listeners.empty();
-    if (placement_.has_replica(shard->id()) || now_ms < group.last_report_ms + kMaxSilenceMs)
+    if (placement_.has_replica(shard->id()) || now_ms < group.last_report_ms + kReportTimeoutMs)
       continue;
     group.last_report_ms = now_ms;
-    group.has_missed_reports = group.local_wants != WantedReports{};
+    group.has_missed_reports = group.wanted_locally != WantedReports{};
   }
 }
 
@@ -362,8 +366,8 @@ inline void ShardReports::tick() {
 
 // Delivers `events` to local subscribers. If only some nodes have a replica of the shard, its
 // leader also sends them to all non-voters. That includes learners, which may be far behind.
-inline void ShardReports::distribute_events(GroupId id, std::span<const KeyEvent> events) {
-  deliver_events(id, events);
+inline void ShardChangeNotifier::distribute_events(GroupId id, std::span<const KeyEvent> events) {
+  deliver_events_locally(id, events);
   const raft::Raft& raft = shards_[id].raft();
   const bool sends = raft.is_leader() || clock_.now_ms() < state_of(id).sends_events_until_ms;
   if (!placement_.is_placed(id) || !sends) return;
@@ -378,11 +382,12 @@ inline void ShardReports::distribute_events(GroupId id, std::span<const KeyEvent
       size_bytes += sizeof(KeyEvent) + events.front().name.size() + events.front().key.size();
       report.events.push_back(events.front());
     }
-    for (const NodeId node : receivers) send(node, report);
+    for (const NodeId node : receivers) send_report(node, report);
   }
 }
 
-inline void ShardReports::deliver_events(GroupId id, std::span<const KeyEvent> events) {
+inline void ShardChangeNotifier::deliver_events_locally(GroupId id,
+                                                        std::span<const KeyEvent> events) {
   if (events.empty()) return;
   const Index before = state_of(id).last_delivered_index;
   state_of(id).last_delivered_index = std::max(before, events.back().index);
@@ -392,7 +397,7 @@ inline void ShardReports::deliver_events(GroupId id, std::span<const KeyEvent> e
                                 cluster_.routing().is_sharded(event.database);
     if (only_on_master && !shards_[id].appended_as_leader(event.index)) continue;
     visit_notifications(event, shards_[id].key_event_classes(), [&](const auto&... message) {
-      publishing_.publish_locally(id, event.index, event.after, message...);
+      publishing_.publish_locally(id, event.index, event.preceding_message, message...);
     });
   }
 }

@@ -43,102 +43,103 @@ class SqlGroup final : public Group, public sql::Group {
     const Clock& clock;
     std::function<void(std::function<void()>)> post;  // runs work on the event loop
     // Passes the group's stored rows to a callback, on a thread that may wait for the disk.
-    std::function<void(GroupId, std::function<void(const OrderedMap&)>)> read;
+    std::function<void(GroupId, std::function<void(const OrderedMap&)>)> read_from_disk;
     std::function<void(NodeId, EncodedMessage)> send;
     // Runs work on the event loop, like `post`. The calling thread may execute the loop's iteration
     // itself, instead of waking another thread.
-    std::function<void(std::function<void()>)> run = post;
+    std::function<void(std::function<void()>)> run_or_post = post;
   };
 
   explicit SqlGroup(Environment environment) : environment_(std::move(environment)) {
     view_.self = environment_.self;
   }
 
-  [[nodiscard]] SqlMachine& machine() override { return machine_; }
+  [[nodiscard]] SqlStateMachine& state_machine() override { return state_machine_; }
   void start(StartOptions with) override {
-    constexpr std::size_t kLogMemoryBytes = 16 << 20;
+    constexpr std::size_t kMaxLogMemoryBytes = 16 << 20;
     with.config.voters.clear();
-    with.config.max_log_memory_size_bytes = kLogMemoryBytes;
-    with.config.applied_tail_size_bytes = kLogMemoryBytes / 4;
+    with.config.max_log_memory_size_bytes = kMaxLogMemoryBytes;
+    with.config.applied_tail_size_bytes = kMaxLogMemoryBytes / 4;
     with.environment.listener = nullptr;  // the live web page does not show the SQL group
     id_ = with.id;
     seshat::Group::start(std::move(with));
     replica_->set_transfer_planner({[this](NodeId to) { request_transfer(to); },
-                                    [this] { return view().transfer_to.has_value(); },
+                                    [this] { return view().transfer_target.has_value(); },
                                     [this](NodeId node) { return is_leader_candidate(node); }});
     publish_view();
   }
 
   // ---- the event loop
   void tick() override;
-  // Copies the cluster's state into the sql::View that other threads read. `roles` lists the voters
+  // Copies the cluster's state into the sql::GroupView that other threads read. `roles` lists the voters
   // and learners of the cluster. Call it every tick, even before start().
-  void observe(const raft::Configuration& roles, const std::optional<ClusterMembership>& record,
-               bool disk_low);
-  // Lets the Raft replica do its pending work, and updates the sql::View that other threads read.
+  void update_cluster_view(const raft::Configuration& roles,
+                           const std::optional<ClusterMembership>& record, bool disk_low);
+  // Lets the Raft replica do its pending work, and updates the sql::GroupView that other threads read.
   // The view is also updated before any message is sent, because a vote or a leadership transfer
   // gives up this node's lease.
-  void end_iteration(bool /*holds_proposals*/) override {
-    if (lease_was_used_.exchange(false)) (void)replica_->readable({});  // keeps the lease alive
+  void end_loop_iteration(bool /*holds_proposals*/) override {
+    if (lease_was_used_.exchange(false)) (void)replica_->can_read_now({});  // keeps the lease alive
     publish_view();
-    replica_->pump();
+    replica_->process_ready();
     publish_view();
-    complete_copy_waiters();
+    notify_replication_waiters();
   }
   void begin_stop() override {
     const std::lock_guard lock(mutex_);
     view_.is_stopping = is_stopping_ = true;
   }
   void receive(NodeId from, const EncodedMessage& message) {
-    notify_listener([&](Listener& listener) { listener.received(from, message); });
+    notify_listener([&](Listener& listener) { listener.on_message(from, message); });
   }
   // Offers a message to the listener without waiting for the event loop. Returns false if the
   // listener declines; the caller must then pass the message to receive(). Any thread may call it.
-  [[nodiscard]] bool receive_now(NodeId from, const EncodedMessage& message) {
+  [[nodiscard]] bool try_receive_early(NodeId from, const EncodedMessage& message) {
     bool is_taken = false;
     notify_listener(
         [&](Listener& listener) { is_taken = listener.try_receive_early(from, message); });
     return is_taken;
   }
   // Tells the group's listener that `peer` has disconnected.
-  void peer_down(NodeId peer) {
-    notify_listener([&](Listener& listener) { listener.disconnected(peer); });
+  void on_peer_down(NodeId peer) {
+    notify_listener([&](Listener& listener) { listener.on_peer_disconnected(peer); });
   }
   // Adds the SQL group's hashes of recent writes to `status`. Reports the group as restoring while
   // this node lacks a copy of an existing PostgreSQL database.
-  void add_to(GroupStatus& status) const override {
-    status.digests = machine_.digests().read();
+  void fill_status(GroupStatus& status) const override {
+    status.digests = state_machine_.digests().recent_digests();
     const std::lock_guard lock(mutex_);
     status.restoring = status.restoring || (view_.log.database.token != 0 && !has_postgres_copy_);
   }
 
   // ---- sql::Group
-  void listen(Listener* listener) override {
+  void set_listener(Listener* listener) override {
     const std::lock_guard lock(listener_mutex_);
     listener_ = listener;
   }
-  [[nodiscard]] sql::View view() const override {
+  [[nodiscard]] sql::GroupView view() const override {
     const std::lock_guard lock(mutex_);
-    sql::View view = view_;
-    view.leads = leads();
+    sql::GroupView view = view_;
+    view.is_ready_leader = is_caught_up_leader();
     return view;
   }
   void propose(Term term, std::string entry, Done done) override {
-    environment_.run([this, term, entry = std::move(entry), done = std::move(done)]() mutable {
-      if (is_stopping_ || !replica_ || raft().current_term() != term) return done(false);
-      (void)replica_->propose(std::move(entry), waiters_.add([done](const Outcome* outcome) {
-        done(outcome != nullptr && outcome->integer == 1);
-      }));
-    });
+    environment_.run_or_post(
+        [this, term, entry = std::move(entry), done = std::move(done)]() mutable {
+          if (is_stopping_ || !replica_ || raft().current_term() != term) return done(false);
+          (void)replica_->propose(std::move(entry), waiters_.add([done](const Outcome* outcome) {
+            done(outcome != nullptr && outcome->integer == 1);
+          }));
+        });
   }
   // Reads about 4 MB of PostgreSQL's WAL at most, from piece number `first` on. Blocks on the disk.
-  [[nodiscard]] Result<std::vector<sql::Piece>> read(std::uint64_t first) override {
-    if (id_.load() == GroupId{}) return std::vector<sql::Piece>();
-    constexpr std::size_t kMaxBytes = 4 << 20;
-    const auto pieces = std::make_shared<std::promise<Result<std::vector<sql::Piece>>>>();
+  [[nodiscard]] Result<std::vector<sql::WalPiece>> read_wal(std::uint64_t first) override {
+    if (id_.load() == GroupId{}) return std::vector<sql::WalPiece>();
+    constexpr std::size_t kMaxReadBytes = 4 << 20;
+    const auto pieces = std::make_shared<std::promise<Result<std::vector<sql::WalPiece>>>>();
     auto result = pieces->get_future();
-    environment_.read(id_, [pieces, first](const OrderedMap& map) {
-      pieces->set_value(SqlMachine::read(map, first, kMaxBytes));
+    environment_.read_from_disk(id_, [pieces, first](const OrderedMap& map) {
+      pieces->set_value(SqlStateMachine::read_wal(map, first, kMaxReadBytes));
     });
     return result.get();
   }
@@ -149,19 +150,19 @@ class SqlGroup final : public Group, public sql::Group {
   }
   // Checks with a linearizable read that this node leads in `term`, and passes the result to
   // `done`.
-  void confirm(Term term, Done done) override {
+  void confirm_leadership(Term term, Done done) override {
     environment_.post([this, term, done = std::move(done)] {
       if (!replica_ || raft().current_term() != term) return done(false);
       replica_->read({}, waiters_.add([done](const Outcome* read) { done(read != nullptr); }));
     });
   }
-  // Queues `done` until the committed entries are replicated; see sql::Group::await_copies().
-  void await_copies(Term term, std::function<void()> done) override {
-    constexpr std::size_t kMaxWaiting = 1024;
+  // Queues `done` until the committed entries are replicated; see sql::Group::await_replica_majority().
+  void await_replica_majority(Term term, std::function<void()> done) override {
+    constexpr std::size_t kMaxReplicationWaiters = 1024;
     const std::lock_guard lock(mutex_);
     if (term != view_.term) return;
-    if (copy_waiters_.size() == kMaxWaiting) copy_waiters_.pop_back();
-    copy_waiters_.push_back({{}, std::move(done)});
+    if (replication_waiters_.size() == kMaxReplicationWaiters) replication_waiters_.pop_back();
+    replication_waiters_.push_back({{}, std::move(done)});
   }
   // Records which other nodes have a copy of the SQL database, if `term` is the current term.
   void set_replicas(Term term, std::vector<NodeId> replicas) override {
@@ -175,7 +176,7 @@ class SqlGroup final : public Group, public sql::Group {
   void request_transfer(std::optional<NodeId> to) override {
     constexpr std::uint64_t kTransferTimeoutMs = 5'000;
     const std::lock_guard lock(mutex_);
-    if (view_.leader == view_.self) view_.transfer_to = to;
+    if (view_.leader == view_.self) view_.transfer_target = to;
     leader_transfer_deadline_ms_ = environment_.clock.now_ms() + kTransferTimeoutMs;
   }
   void transfer_leadership(NodeId to) override {
@@ -195,15 +196,15 @@ class SqlGroup final : public Group, public sql::Group {
   }
 
  private:
-  // A pending call of await_copies().
-  struct CopyWaiter {
+  // A pending call of await_replica_majority().
+  struct ReplicationWaiter {
     Index index;  // the commit index to wait for; 0 until the event loop sets it
     std::function<void()> done;
   };
 
   // Returns whether this node leads and has applied an entry of its own term, and thus all entries
   // of earlier leaders. The caller holds mutex_.
-  [[nodiscard]] bool leads() const {
+  [[nodiscard]] bool is_caught_up_leader() const {
     return view_.leader == view_.self && applied_term_ == view_.term;
   }
   [[nodiscard]] bool is_leader_candidate(NodeId node) const {
@@ -218,23 +219,25 @@ class SqlGroup final : public Group, public sql::Group {
   }
   // Copies the leader, term and lease from Raft, so that other threads can read them.
   void publish_view();
-  // Runs the callbacks of await_copies() whose log entries have reached a majority of nodes with a
+  // Runs the callbacks of await_replica_majority() whose log entries have reached a majority of nodes with a
   // copy of the database.
-  void complete_copy_waiters();
+  void notify_replication_waiters();
   // Updates the view after entries were applied. Notifies the listener, unless this node leads and
   // the WAL has merely continued on its timeline.
-  void committed(const sql::WalLog& log, Term applied_term) {
+  void on_entries_applied(const sql::WalMetadata& log, Term applied_term) {
     std::unique_lock lock(mutex_);
-    const bool is_routine = leads() && log.current() == view_.log.current() &&
+    const bool is_routine = is_caught_up_leader() &&
+                            log.current_timeline() == view_.log.current_timeline() &&
                             log.is_established == view_.log.is_established;
     view_.log = log;
     applied_term_ = applied_term;
     lock.unlock();
-    if (!is_routine) notify_listener([](Listener& listener) { listener.view_changed(); });
+    if (!is_routine) notify_listener([](Listener& listener) { listener.on_view_changed(); });
   }
 
   const Environment environment_;
-  SqlMachine machine_{[this](const sql::WalLog& log, Term term) { committed(log, term); }};
+  SqlStateMachine state_machine_{
+      [this](const sql::WalMetadata& log, Term term) { on_entries_applied(log, term); }};
   CallbackWaiters waiters_;
   Index announced_commit_index_;  // the last commit index that tick() sent to the followers
 
@@ -243,15 +246,15 @@ class SqlGroup final : public Group, public sql::Group {
   std::atomic<bool> lease_was_used_{false};
   std::atomic<bool> has_postgres_copy_{false};
 
-  mutable std::mutex mutex_;  // guards the members from view_ to copy_waiters_
-  sql::View view_;
+  mutable std::mutex mutex_;  // guards the members from view_ to replication_waiters_
+  sql::GroupView view_;
   Term applied_term_;
   std::uint64_t lease_until_ms_ = 0;
   std::uint64_t leader_transfer_deadline_ms_ = 0;
   std::vector<NodeId> postgres_replicas_;
   std::vector<NodeId> leader_candidates_;
-  // The pending callbacks of await_copies().
-  std::deque<CopyWaiter> copy_waiters_;
+  // The pending callbacks of await_replica_majority().
+  std::deque<ReplicationWaiter> replication_waiters_;
 
   std::mutex listener_mutex_;
   Listener* listener_ = nullptr;
@@ -270,37 +273,39 @@ inline void SqlGroup::tick() {
   }
 }
 
-inline void SqlGroup::observe(const raft::Configuration& roles,
-                              const std::optional<ClusterMembership>& record, bool disk_low) {
+inline void SqlGroup::update_cluster_view(const raft::Configuration& roles,
+                                          const std::optional<ClusterMembership>& record,
+                                          bool disk_low) {
   const std::lock_guard lock(mutex_);
   view_.voters = view_.members = roles.voters;
   view_.members.insert(view_.members.end(), roles.learners.begin(), roles.learners.end());
-  view_.disk_low = disk_low;
+  view_.is_disk_low = disk_low;
   view_.may_create_database = record && !record->has_restored_sql;
-  if (record) view_.history = record->sql_history;
-  if (environment_.clock.now_ms() >= leader_transfer_deadline_ms_) view_.transfer_to.reset();
+  if (record) view_.recovery_id = record->sql_history;
+  if (environment_.clock.now_ms() >= leader_transfer_deadline_ms_) view_.transfer_target.reset();
 }
 
-// Runs the callbacks of await_copies() once a majority of the voters has a PostgreSQL database and
+// Runs the callbacks of await_replica_majority() once a majority of the voters has a PostgreSQL database and
 // the awaited log entries. This node counts regardless of its Raft log, because the PostgreSQL
 // primary syncs its WAL before sending it.
-inline void SqlGroup::complete_copy_waiters() {
+inline void SqlGroup::notify_replication_waiters() {
   std::unique_lock lock(mutex_);
-  if (copy_waiters_.empty() || !raft().is_leader()) return;
-  for (auto at = copy_waiters_.rbegin(); at != copy_waiters_.rend() && at->index == Index{}; ++at) {
+  if (replication_waiters_.empty() || !raft().is_leader()) return;
+  for (auto at = replication_waiters_.rbegin();
+       at != replication_waiters_.rend() && at->index == Index{}; ++at) {
     at->index = raft().commit_index();
   }
   const std::vector<raft::PeerStatus> peers = raft().peers();
-  while (!copy_waiters_.empty()) {
+  while (!replication_waiters_.empty()) {
     const auto has_entry = [&](const raft::PeerStatus& peer) {
       return std::ranges::count(postgres_replicas_, peer.id) != 0 &&
-             peer.match_index >= copy_waiters_.front().index;
+             peer.match_index >= replication_waiters_.front().index;
     };
     const auto copies =
         std::ranges::count(view_.voters, view_.self) + std::ranges::count_if(peers, has_entry);
     if (static_cast<std::size_t>(copies) < raft::majority_of(view_.voters.size())) return;
-    const std::function<void()> done = std::move(copy_waiters_.front().done);
-    copy_waiters_.pop_front();
+    const std::function<void()> done = std::move(replication_waiters_.front().done);
+    replication_waiters_.pop_front();
     lock.unlock();
     done();
     lock.lock();
@@ -309,11 +314,11 @@ inline void SqlGroup::complete_copy_waiters() {
 
 // Copies the leader, term and lease from Raft for other threads. A sole voter's lease never ends.
 inline void SqlGroup::publish_view() {
-  constexpr std::uint64_t kNever = ~std::uint64_t{0};
+  constexpr std::uint64_t kNeverExpiresMs = ~std::uint64_t{0};
   const std::uint64_t now_ms = environment_.clock.now_ms();
   std::uint64_t until_ms = 0;
   if (raft().has_lease(now_ms)) {
-    until_ms = raft().has_lease(kNever) ? kNever : raft().lease_until_ms();
+    until_ms = raft().has_lease(kNeverExpiresMs) ? kNeverExpiresMs : raft().lease_until_ms();
   }
   std::unique_lock lock(mutex_);
   const bool has_changed = view_.leader != raft().leader() || view_.term != raft().current_term();
@@ -321,12 +326,12 @@ inline void SqlGroup::publish_view() {
   view_.term = raft().current_term();
   lease_until_ms_ = until_ms;
   if (has_changed) {
-    view_.transfer_to.reset();
+    view_.transfer_target.reset();
     postgres_replicas_.clear();
-    copy_waiters_.clear();
+    replication_waiters_.clear();
   }
   lock.unlock();
-  if (has_changed) notify_listener([](Listener& listener) { listener.view_changed(); });
+  if (has_changed) notify_listener([](Listener& listener) { listener.on_view_changed(); });
 }
 
 }  // namespace seshat

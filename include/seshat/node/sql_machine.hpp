@@ -2,7 +2,7 @@
 // seshat/node/sql_machine.hpp - the state machine of the SQL group: stores the WAL as rows.
 //
 //   00                           MachineState
-//   80                           WalLog
+//   80                           WalMetadata
 //   81  NN NN NN NN NN NN NN NN  the Entry with this piece; NN = its number, big-endian
 //
 // So compaction of the log and snapshots work as in every other group.
@@ -29,13 +29,13 @@
 namespace seshat {
 
 // The state machine of the SQL group. It stores PostgreSQL's WAL as rows.
-class SqlMachine final : public StateMachine {
+class SqlStateMachine final : public StateMachine {
  public:
   // A callback that runs when applied entries become visible to readers. It receives the state of
   // the replicated WAL and the term of the last applied entry.
-  using OnCommitted = std::function<void(const sql::WalLog&, Term)>;
+  using OnCommitted = std::function<void(const sql::WalMetadata&, Term)>;
 
-  explicit SqlMachine(OnCommitted on_committed) : on_committed_(std::move(on_committed)) {}
+  explicit SqlStateMachine(OnCommitted on_committed) : on_committed_(std::move(on_committed)) {}
 
   // Applies entries. An entry's Outcome is the integer 1 if it took effect, and 0 if it was
   // ignored.
@@ -43,16 +43,16 @@ class SqlMachine final : public StateMachine {
   [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
                                                    const std::vector<raft::Entry>& entries,
                                                    const ApplyOptions& options) override {
-    sql::WalLog log = log_;
+    sql::WalMetadata log = log_;
     const auto apply = [&](const raft::Entry& entry, BatchCost&) -> Result<Outcome> {
-      HashedBatch hashed(batch);
-      const Result<bool> took_effect = apply_entry(hashed, detail::payload(entry), log);
+      HashingBatch hashed(batch);
+      const Result<bool> took_effect = apply_entry(hashed, detail::entry_payload(entry), log);
       if (!took_effect) return took_effect.error();
-      digests_.set_changes_hash(hashed.changes_hash());
+      digests_.set_entry_changes_hash(hashed.changes_hash());
       return Outcome{Outcome::Kind::kInteger, *took_effect ? 1 : 0};
     };
-    auto outcomes =
-        detail::apply_all(batch, entries, state_, digests_, kDataStateKey, options, apply);
+    auto outcomes = detail::apply_entry_batch(batch, entries, state_, digests_, kMachineStateRowKey,
+                                              options, apply);
     if (!outcomes) return outcomes;
     batch.put(kWalLogKey, sql::encode(log));
     log_ = std::move(log);
@@ -60,17 +60,18 @@ class SqlMachine final : public StateMachine {
   }
   // Loads the state machine's state and the WAL metadata from `map`.
   [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override {
-    Result<MachineState> state = detail::read_state(map, kDataStateKey);
+    Result<MachineState> state = detail::read_machine_state(map, kMachineStateRowKey);
     if (!state) return state;
-    const auto log = detail::read_record<sql::WalLog>(map, kWalLogKey, sql::decode<sql::WalLog>);
+    const auto log =
+        detail::read_record<sql::WalMetadata>(map, kWalLogKey, sql::decode<sql::WalMetadata>);
     if (!log) return log.error();
     state_ = *state;
-    log_ = log->value_or(sql::WalLog{});
-    digests_.restart(state_);
+    log_ = log->value_or(sql::WalMetadata{});
+    digests_.reset_to_state(state_);
     return state;
   }
-  void committed() override {
-    digests_.publish();
+  void on_batch_visible() override {
+    digests_.publish_batch();
     on_committed_(log_, state_.applied_term);
   }
   // Returns the hashes of recent writes, which replicas compare to detect divergence.
@@ -78,13 +79,13 @@ class SqlMachine final : public StateMachine {
 
   // Returns consecutive pieces of PostgreSQL's WAL, starting with piece number `first`. It stops at
   // a missing piece, or when the total size reaches `max_bytes`.
-  [[nodiscard]] static Result<std::vector<sql::Piece>> read(const OrderedMap& map,
-                                                            std::uint64_t first,
-                                                            std::size_t max_bytes) {
-    std::vector<sql::Piece> pieces;
+  [[nodiscard]] static Result<std::vector<sql::WalPiece>> read_wal(const OrderedMap& map,
+                                                                   std::uint64_t first,
+                                                                   std::size_t max_bytes) {
+    std::vector<sql::WalPiece> pieces;
     std::size_t size_bytes = 0;
     do {
-      auto entry = detail::read_record<sql::Entry>(map, piece_key(first + pieces.size()),
+      auto entry = detail::read_record<sql::Entry>(map, wal_piece_key(first + pieces.size()),
                                                    sql::decode<sql::Entry>);
       if (!entry) return Error{"a piece of the WAL can't be read"};
       if (!*entry || !(*entry)->piece) break;
@@ -95,16 +96,17 @@ class SqlMachine final : public StateMachine {
 
   // Deletes all stored WAL and resets the log's state, so that a PostgreSQL database can begin a
   // new log.
-  static void forget_database(Batch& batch, const sql::WalLog& log) {
-    for (std::uint64_t piece = log.first; piece < log.next; ++piece) batch.erase(piece_key(piece));
-    batch.put(kWalLogKey, sql::encode(sql::WalLog{}));
+  static void reset_wal(Batch& batch, const sql::WalMetadata& log) {
+    for (std::uint64_t piece = log.first; piece < log.next; ++piece)
+      batch.erase(wal_piece_key(piece));
+    batch.put(kWalLogKey, sql::encode(sql::WalMetadata{}));
   }
 
  private:
   static constexpr std::string_view kWalLogKey = "\x80";
 
   // Returns the row key of the WAL chunk with sequence number `piece`.
-  [[nodiscard]] static std::string piece_key(std::uint64_t piece) {
+  [[nodiscard]] static std::string wal_piece_key(std::uint64_t piece) {
     std::string key = "\x81";
     append_big_endian(key, piece, 8);
     return key;
@@ -113,31 +115,32 @@ class SqlMachine final : public StateMachine {
   // Applies one log entry, which appends WAL, trims old WAL or marks the database as established.
   // Returns false if the entry is rejected.
   [[nodiscard]] static Result<bool> apply_entry(Batch& batch, std::string_view bytes,
-                                                sql::WalLog& log) {
+                                                sql::WalMetadata& log) {
     const Result<sql::Entry> entry = sql::decode<sql::Entry>(bytes);
     if (!entry) return entry.error();
     if (entry->piece) {
-      if (!log.accepts(*entry->piece)) return false;
-      log.add(*entry->piece);
-      batch.put(piece_key(entry->piece->number), bytes);
+      if (!log.can_append(*entry->piece)) return false;
+      log.record_append(*entry->piece);
+      batch.put(wal_piece_key(entry->piece->number), bytes);
       return true;
     }
-    if (entry->establishes == 0) return trim(batch, entry->trim_before, log);
+    if (entry->establishes == 0) return trim_wal(batch, entry->trim_before, log);
     log.is_established = log.is_established || entry->establishes == log.database.token;
     return log.is_established;
   }
 
   // Deletes the WAL pieces with numbers below `before`. Returns false if there are none, or if
   // `before` is beyond the log's end.
-  [[nodiscard]] static Result<bool> trim(Batch& batch, std::uint64_t before, sql::WalLog& log) {
+  [[nodiscard]] static Result<bool> trim_wal(Batch& batch, std::uint64_t before,
+                                             sql::WalMetadata& log) {
     if (before <= log.first || before > log.next) return false;
     log.start = log.end;
     if (before < log.next) {
-      const Result<std::vector<sql::Piece>> oldest = read(batch, before, 0);
+      const Result<std::vector<sql::WalPiece>> oldest = read_wal(batch, before, 0);
       if (!oldest || oldest->empty()) return Error{"a piece of the WAL is missing"};
       log.start = oldest->front().offset;
     }
-    for (; log.first < before; ++log.first) batch.erase(piece_key(log.first));
+    for (; log.first < before; ++log.first) batch.erase(wal_piece_key(log.first));
     return true;
   }
 
@@ -145,7 +148,7 @@ class SqlMachine final : public StateMachine {
   MachineState state_;
   // Hashes of the recently applied changes, which replicas compare to detect differences.
   StateDigests digests_;
-  sql::WalLog log_;
+  sql::WalMetadata log_;
 };
 
 }  // namespace seshat

@@ -2,7 +2,7 @@
 // seshat/node/state_check.hpp - checks whether the data of this node differs from that of others.
 //
 //   own digests ─────────────┐
-//   reports of other nodes ──┴──> compare_states() ──> confirmed, a warning, or this node must stop
+//   reports of other nodes ──┴──> compare_digests() ──> confirmed, a warning, or this node must stop
 //
 // Nodes of different releases are compared, too. So neither the rows of an entry nor their
 // hash may change without the cluster version (format/cluster_version.hpp).
@@ -35,8 +35,8 @@ struct ReportedDigests {
 
 // A mismatch between the data of this replica and that of other voters.
 struct StateDifference {
-  StateDigest own;             // this replica's digest of the compared log entries
-  std::vector<NodeId> others;  // voters whose digest differs from `own`
+  StateDigest own;                         // this replica's digest of the compared log entries
+  std::vector<NodeId> disagreeing_voters;  // voters whose digest differs from `own`
   // Whether a majority of the voters agrees on a digest that differs from this replica's.
   bool is_outvoted = false;
 
@@ -44,7 +44,7 @@ struct StateDifference {
 };
 
 // The result of comparing this replica's hashes of applied writes with those of the other voters.
-struct StateComparison {
+struct DigestComparison {
   // The index up to which a majority of the voters has written the same data as this replica, or 0
   // if that is unknown.
   Index confirmed_index;
@@ -55,11 +55,11 @@ struct StateComparison {
 
 // Compares this replica's digests with those of the other voters. `is_voter` says whether this
 // replica counts towards the majority.
-[[nodiscard]] inline StateComparison compare_states(const std::vector<StateDigest>& own,
-                                                    const std::vector<ReportedDigests>& others,
-                                                    std::size_t voter_count, bool is_voter) {
+[[nodiscard]] inline DigestComparison compare_digests(const std::vector<StateDigest>& own,
+                                                      const std::vector<ReportedDigests>& others,
+                                                      std::size_t voter_count, bool is_voter) {
   const std::size_t majority = raft::majority_of(voter_count);
-  StateComparison comparison;
+  DigestComparison comparison;
   for (const StateDigest& digest : own) {
     std::map<std::uint64_t, std::size_t> votes;  // number of voters for each hash
     if (is_voter) ++votes[digest.hash];
@@ -70,12 +70,12 @@ struct StateComparison {
       });
       if (same_entries == other.digests.end()) continue;
       const bool differs = same_entries->hash != digest.hash;
-      if (differs) difference.others.push_back(other.node);
+      if (differs) difference.disagreeing_voters.push_back(other.node);
       const bool has_majority = ++votes[same_entries->hash] >= majority;
       difference.is_outvoted = difference.is_outvoted || (differs && has_majority);
     }
     if (votes[digest.hash] >= majority) comparison.confirmed_index = digest.last;
-    if (!difference.others.empty()) comparison.difference = difference;
+    if (!difference.disagreeing_voters.empty()) comparison.difference = difference;
     if (difference.is_outvoted) break;
   }
   return comparison;
@@ -83,24 +83,23 @@ struct StateComparison {
 
 // Detects diverged data by comparing this node's hashes of applied writes with those of other
 // nodes.
-class StateCheck {
+class DivergenceDetector {
  public:
-  explicit StateCheck(const Logger& logger) : logger_(logger) {}
+  explicit DivergenceDetector(const Logger& logger) : logger_(logger) {}
 
   // Compares the digests in `own` with the last reports of other nodes. Returns an error text if a
   // majority contradicts this node's data, and nullopt otherwise. Groups in a joint configuration
   // are skipped, because that state is brief.
-  [[nodiscard]] std::optional<std::string> check(const NodeStatus& own,
-                                                 const ClusterMember& cluster,
-                                                 const std::map<GroupId, Replica*>& replicas,
-                                                 std::uint64_t now_ms) {
+  [[nodiscard]] std::optional<std::string> find_divergence(
+      const NodeStatus& own, const ClusterMember& cluster,
+      const std::map<GroupId, Replica*>& replicas, std::uint64_t now_ms) {
     for (const GroupStatus& status : own.groups) {
       const raft::Configuration& members = replicas.at(status.group)->raft().configuration();
       if (members.is_joint()) continue;
-      const StateComparison comparison = compare_states(
+      const DigestComparison comparison = compare_digests(
           status.digests, recent_digests(status.group, members.voters, cluster, now_ms),
           members.voters.size(), members.is_voter(cluster.id()));
-      Group& group = groups_[status.group];
+      GroupProgress& group = progress_by_group_[status.group];
       group.confirmed_index = std::max(group.confirmed_index, comparison.confirmed_index);
       if (!comparison.difference) continue;
       record_difference(status.group, *comparison.difference, now_ms);
@@ -115,18 +114,18 @@ class StateCheck {
 
   // Returns the index up to which a majority has written the same data as this node, or 0 if
   // nothing was confirmed yet.
-  [[nodiscard]] Index confirmed(GroupId group) const {
-    const auto found = groups_.find(group);
-    return found == groups_.end() ? Index{} : found->second.confirmed_index;
+  [[nodiscard]] Index confirmed_index(GroupId group) const {
+    const auto found = progress_by_group_.find(group);
+    return found == progress_by_group_.end() ? Index{} : found->second.confirmed_index;
   }
   // Returns how many comparisons have found a difference.
-  [[nodiscard]] std::uint64_t differences() const { return difference_count_; }
+  [[nodiscard]] std::uint64_t difference_count() const { return difference_count_; }
 
  private:
   static constexpr std::uint64_t kWarningIntervalMs = 60'000;
 
   // How far one Raft group's state digests have been compared with those of other voters.
-  struct Group {
+  struct GroupProgress {
     Index confirmed_index;
     Index last_counted_index;  // the end of the last range of entries counted in difference_count_
   };
@@ -149,16 +148,16 @@ class StateCheck {
   // Counts a mismatch between the data of replicas. Logs a rate-limited warning, unless a majority
   // disagrees with this node.
   void record_difference(GroupId group, const StateDifference& difference, std::uint64_t now_ms) {
-    if (difference.own.last <= groups_[group].last_counted_index) return;
-    groups_[group].last_counted_index = difference.own.last;
+    if (difference.own.last <= progress_by_group_[group].last_counted_index) return;
+    progress_by_group_[group].last_counted_index = difference.own.last;
     ++difference_count_;
     if (difference.is_outvoted || now_ms < next_warning_ms_) return;
     next_warning_ms_ = now_ms + kWarningIntervalMs;
     std::string nodes;
-    for (const NodeId node : difference.others) {
+    for (const NodeId node : difference.disagreeing_voters) {
       nodes += (nodes.empty() ? "" : ",") + std::to_string(node.value);
     }
-    const bool is_right = groups_[group].confirmed_index >= difference.own.last;
+    const bool is_right = progress_by_group_[group].confirmed_index >= difference.own.last;
     logger_.warn(
         is_right ? "the data of another node is wrong: a majority has written something else"
                  : "nodes have different data, and no majority says which is right: find "
@@ -170,7 +169,7 @@ class StateCheck {
   }
 
   Logger logger_;
-  std::map<GroupId, Group> groups_;
+  std::map<GroupId, GroupProgress> progress_by_group_;
   // The number of comparisons in which the replicas' data differed.
   std::uint64_t difference_count_ = 0;
   // The earliest time at which another warning about differing replicas may be logged.

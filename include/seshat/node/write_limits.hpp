@@ -27,12 +27,13 @@ class WriteLimits {
   // Returns the size of the largest log entry that every node accepts. The size allows for a
   // request, the overhead of its arguments, and its watched keys.
   [[nodiscard]] std::size_t max_operation_size_bytes() const {
-    return 2 * config_.common_request_bytes() +
+    return 2 * config_.cluster_max_request_bytes() +
            TransactionQueue::kMaxWatchedKeys * config_.limits.max_key_size_bytes;
   }
   // Returns this node's memory limit for one write.
-  [[nodiscard]] std::uint64_t write_memory_bytes() const {
-    return seshat::write_memory_bytes(config_.storage.memory_mb, limits_.max_memory_per_write_mb);
+  [[nodiscard]] std::uint64_t local_memory_limit_bytes() const {
+    return seshat::max_write_memory_bytes(config_.storage.memory_mb,
+                                          limits_.max_memory_per_write_mb);
   }
   // Returns the timeout of a forwarded request, which may have to wait for the slowest write.
   [[nodiscard]] std::uint64_t forwarding_timeout_ms() const {
@@ -43,7 +44,7 @@ class WriteLimits {
   // Checks `operation` against the size limits of all nodes, which may be lower than this node's.
   // Lowers the operation's reply size limit if necessary. Returns false if some node could not
   // receive or hold the operation.
-  [[nodiscard]] bool fit_to_all_nodes(Operation& operation) const {
+  [[nodiscard]] bool enforce_cluster_limits(Operation& operation) const {
     const std::uint64_t usual_reply_bytes = kv::max_transaction_size(limits_.max_value_size_bytes);
     std::uint64_t& reply_bytes = operation.max_transaction_size_bytes;
     if (reply_bytes > usual_reply_bytes)
@@ -53,20 +54,20 @@ class WriteLimits {
     const OperationType type = operation.type;
     const bool is_transaction = type == kTransaction || type == kScripts;
     const bool is_request = is_transaction || type == kSet || type == kDelete || type == kCommand;
-    const std::uint64_t usual_bytes = config_.common_request_bytes();
-    const std::size_t queued_bytes = TransactionQueue::size_of(operation.arguments);
+    const std::uint64_t usual_bytes = config_.cluster_max_request_bytes();
+    const std::size_t queued_bytes = TransactionQueue::command_size_bytes(operation.arguments);
     if (!is_request || queued_bytes <= usual_bytes) return true;
     const std::size_t size_bytes = queued_bytes - operation.arguments.size() * sizeof(std::string);
     if (size_bytes <= max_large_request_bytes()) return true;
     if (!is_transaction) return size_bytes <= usual_bytes;
     return size_bytes + 4 * operation.arguments.size() <= max_operation_size_bytes() &&
            kv::is_proposable(operation, {kUnlimitedSize, kUnlimitedSize, usual_bytes,
-                                         kUnlimitedSize, cluster_.routing().databases()});
+                                         kUnlimitedSize, cluster_.routing().database_count()});
   }
 
   // Writes the CPU limit (max_steps) and the memory limit into an operation that the leader
   // proposes. Every node applies the operation, so the node with the least memory sets the limit.
-  void stamp(Operation& operation) const {
+  void attach_resource_limits(Operation& operation) const {
     if (is_set_or_delete(operation.type)) return;
     const std::uint64_t steps = limits_.max_steps_per_write;
     // At cluster version 1.0, replace a very high work limit (max_steps) with the default, because
@@ -74,7 +75,7 @@ class WriteLimits {
     const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
     operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
-    operation.max_memory_bytes = least_write_memory_bytes();
+    operation.max_memory_bytes = lowest_memory_limit_bytes();
   }
 
  private:
@@ -84,11 +85,11 @@ class WriteLimits {
   // Returns the higher size limit for those requests and replies that are allowed to exceed the
   // normal limits. Returns 0 at cluster version 1.0, which allows no such exceptions.
   [[nodiscard]] std::uint64_t max_large_request_bytes() const {
-    return cluster_version() == ClusterVersion::k1_0 ? 0 : least_write_memory_bytes();
+    return cluster_version() == ClusterVersion::k1_0 ? 0 : lowest_memory_limit_bytes();
   }
   // Returns the lowest per-write memory limit among this node and the nodes that have reported one.
-  [[nodiscard]] std::uint64_t least_write_memory_bytes() const {
-    std::uint64_t limit_bytes = write_memory_bytes();
+  [[nodiscard]] std::uint64_t lowest_memory_limit_bytes() const {
+    std::uint64_t limit_bytes = local_memory_limit_bytes();
     for (const auto& [node, addr] : cluster_.other_nodes()) {
       const auto* report = cluster_.peer_statuses().last_status_report(node);
       const std::uint64_t other_bytes = report != nullptr ? report->status.max_memory_bytes : 0;

@@ -37,7 +37,7 @@ namespace seshat::peer_detail {
 using IpAddresses = std::vector<std::string>;
 
 // Resolves a host name with the system's resolver, and blocks until the resolver answers.
-[[nodiscard]] inline Result<IpAddresses> look_up(const std::string& name) {
+[[nodiscard]] inline Result<IpAddresses> resolve_host(const std::string& name) {
   addrinfo hints{};
   hints.ai_socktype = SOCK_STREAM;
   addrinfo* first = nullptr;
@@ -58,18 +58,18 @@ using IpAddresses = std::vector<std::string>;
 // configured host:port.
 class AddressBook : public std::enable_shared_from_this<AddressBook> {
  public:
-  using LookUp = std::function<Result<IpAddresses>(const std::string& name)>;
+  using Resolver = std::function<Result<IpAddresses>(const std::string& name)>;
 
-  explicit AddressBook(LookUp resolver = look_up) : resolver_(std::move(resolver)) {}
+  explicit AddressBook(Resolver resolver = resolve_host) : resolver_(std::move(resolver)) {}
 
   // Returns the IP addresses to try for `addr`, which may be none yet, and refreshes the DNS
   // lookup. `source` is the IP address from which the same node has connected to this one. It may
   // belong to a proxy, so it is tried only after every second failure, or if no other address is
   // known.
-  [[nodiscard]] IpAddresses candidates(const std::string& addr, const std::string& source = {}) {
+  [[nodiscard]] IpAddresses candidate_ips(const std::string& addr, const std::string& source = {}) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
-    refresh(addr, entry);
+    refresh_dns(addr, entry);
     IpAddresses all = entry.candidates;
 
     if (!all.empty()) entry.last_tried_ip = all.front();
@@ -79,7 +79,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     return all;
   }
   // Records that the node configured as `addr` has answered at `ip`.
-  void succeeded(const std::string& addr, const std::string& ip) {
+  void record_success(const std::string& addr, const std::string& ip) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
     entry.last_good_ip = ip;
@@ -89,7 +89,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
   }
   // Records a failed attempt. The address that was tried first moves to the end of the candidates,
   // because it may belong to another node now.
-  void failed(const std::string& addr) {
+  void record_failure(const std::string& addr) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
     entry.has_failed = true;
@@ -102,7 +102,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     return std::ranges::count(entries_[addr].resolved_ips, ip) != 0;
   }
   // Returns why the DNS lookup of `addr` has not succeeded, for the log, or "" if it has.
-  [[nodiscard]] std::string lookup_error(const std::string& addr) {
+  [[nodiscard]] std::string dns_error(const std::string& addr) {
     const std::lock_guard lock(mutex_);
     const Entry& entry = entries_[addr];
     if (!entry.error.empty())
@@ -153,7 +153,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
   }
   // Resolves the host of `addr` on a background thread, at most once a second, and stores the
   // result in `entry`. A literal IP address is stored at once.
-  void refresh(const std::string& addr, Entry& entry) {
+  void refresh_dns(const std::string& addr, Entry& entry) {
     const std::string host = host_of(addr);
     if (config::detail::is_ipv4(host) || config::detail::looks_like_ipv6(host))
       return store_lookup_result(entry, IpAddresses{host});
@@ -171,7 +171,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     }
   }
 
-  const LookUp resolver_;
+  const Resolver resolver_;
   std::mutex mutex_;
   // The cache, by host:port. Entries are never erased, because lookup threads refer to them.
   std::map<std::string, Entry> entries_;

@@ -10,7 +10,7 @@
 //
 // Guarantees: `done` is called exactly once and on time, even if gRPC does not release the call, or
 //             the channel ends.
-// Limits:     requests are small, at most kMaxCalls incoming calls run at once, and none longer
+// Limits:     requests are small, at most kMaxIncomingCalls incoming calls run at once, and none longer
 //             than kMaxCallDurationMs.
 // Threads:    see peer.hpp. Needs: peer/core.hpp; libgrpc++.
 #ifndef SESHAT_PEER_CALL_HPP
@@ -42,11 +42,11 @@ namespace seshat::peer_detail {
 using CallDone = std::function<void(Result<CallReply>)>;
 
 // A single RPC that this node sends to another node, outside the Raft streams.
-class OutgoingCall final : public DialedCall, public OutgoingRpc {
+class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
  public:
-  OutgoingCall(std::shared_ptr<Core> core, std::string addr, std::uint64_t timeout_ms,
+  OutgoingCall(std::shared_ptr<NetworkCore> core, std::string addr, std::uint64_t timeout_ms,
                CallDone done)
-      : DialedCall(core->callbacks),
+      : ClientUnaryReactor(core->callback_queue),
         core_(std::move(core)),
         addr_(std::move(addr)),
         timeout_ms_(timeout_ms),
@@ -54,9 +54,10 @@ class OutgoingCall final : public DialedCall, public OutgoingRpc {
         on_result_(std::move(done)) {}
 
   void start(const CallRequest& request) {
-    request_ = to_buffer(encoded(request));
-    const auto channel = connect(*core_, addr_, core_->addresses->candidates(addr_), context_,
-                                 channel_arguments(kMaxCallSizeBytes, kMaxCallSizeBytes));
+    request_ = to_grpc_buffer(encode_message(request));
+    const auto channel =
+        open_peer_channel(*core_, addr_, core_->address_book->candidate_ips(addr_), context_,
+                          channel_arguments(kMaxCallMessageBytes, kMaxCallMessageBytes));
     context_.set_deadline(std::chrono::system_clock::now() +
                           std::chrono::milliseconds(timeout_ms_));
     send_request(channel, kCallMethod, request_);
@@ -71,17 +72,17 @@ class OutgoingCall final : public DialedCall, public OutgoingRpc {
   // Cancels the call, and passes the error to on_result_ at once.
   void abort_call(std::string reason) override {
     context_.TryCancel();
-    complete(failure(reason));
+    deliver_result(make_error(reason));
   }
 
  private:
   void on_done(const grpc::Status& status) override {
-    complete(result_of(status));
-    core_->forget<OutgoingRpc>(core_->outgoing_rpcs, this);
+    deliver_result(decode_result(status));
+    core_->unregister_stream<OutgoingRpc>(core_->outgoing_rpcs, this);
   }
   // Passes `result` to the caller's callback, unless the callback has already run.
-  void complete(Result<CallReply> result) {
-    core_->run_completion([&] {
+  void deliver_result(Result<CallReply> result) {
+    core_->run_completion_callback([&] {
       CallDone done;
       {
         const std::lock_guard lock(mutex_);
@@ -91,24 +92,24 @@ class OutgoingCall final : public DialedCall, public OutgoingRpc {
     });
   }
   // Returns the decoded reply of the finished gRPC call, or an error if the call has failed.
-  [[nodiscard]] Result<CallReply> result_of(const grpc::Status& status) const {
+  [[nodiscard]] Result<CallReply> decode_result(const grpc::Status& status) const {
     if (status.error_code() == grpc::StatusCode::DEADLINE_EXCEEDED) {
-      return failure("no answer within " + std::to_string(timeout_ms_) + " ms");
+      return make_error("no answer within " + std::to_string(timeout_ms_) + " ms");
     }
     if (!status.ok())
-      return failure(with_tls_advice(status.error_message(), *core_->security.get()));
-    Result<CallReply> reply = decoded(reply_buffer_, codec::decode_call_reply);
-    if (!reply) return failure(reply.error().text);
+      return make_error(with_tls_advice(status.error_message(), *core_->security.get()));
+    Result<CallReply> reply = decode_buffer(reply_buffer_, codec::decode_call_reply);
+    if (!reply) return make_error(reply.error().text);
     return reply;
   }
   // Returns the error for a failed request, with the node's address, `reason` and any DNS error.
-  [[nodiscard]] Error failure(const std::string& reason) const {
-    const std::string dns = core_->addresses->lookup_error(addr_);
+  [[nodiscard]] Error make_error(const std::string& reason) const {
+    const std::string dns = core_->address_book->dns_error(addr_);
     return {"the request to the node at " + addr_ + " failed: " + reason +
             (dns.empty() ? "" : "; " + dns)};
   }
 
-  const std::shared_ptr<Core> core_;
+  const std::shared_ptr<NetworkCore> core_;
   const std::string addr_;
   const std::uint64_t timeout_ms_;
   const std::uint64_t began_at_ms_;
@@ -122,11 +123,11 @@ class OutgoingCall final : public DialedCall, public OutgoingRpc {
 
 // A call from another node: it reads one request and writes one reply. The thread that sets
 // is_finished_ ends the call, with or without a reply.
-class IncomingCall final : public AcceptedStream,
+class IncomingCall final : public ServerStreamReactor,
                            public std::enable_shared_from_this<IncomingCall> {
  public:
-  IncomingCall(std::shared_ptr<Core> core, std::unique_ptr<ServerCall> arrival)
-      : AcceptedStream(core->callbacks, std::move(arrival)),
+  IncomingCall(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> arrival)
+      : ServerStreamReactor(core->callback_queue, std::move(arrival)),
         core_(std::move(core)),
         remote_addr_(context().peer()),
         began_at_ms_(core_->now_ms()) {}
@@ -142,47 +143,49 @@ class IncomingCall final : public AcceptedStream,
     const std::uint64_t longest_ms =
         has_request ? kMaxCallDurationMs : core_->options.rpc_timeout_ms;
     if (core_->now_ms() - began_at_ms_ > longest_ms) {
-      end(has_request ? "this node has no answer yet" : "the request took too long",
-          grpc::StatusCode::DEADLINE_EXCEEDED);
+      end_with_error(has_request ? "this node has no answer yet" : "the request took too long",
+                     grpc::StatusCode::DEADLINE_EXCEEDED);
     }
   }
   // Ends the call with an error status. Any thread may call it.
-  void end(const std::string& reason, grpc::StatusCode code) {
+  void end_with_error(const std::string& reason, grpc::StatusCode code) {
     if (!try_mark_finished()) return;
     finish({code, reason});
   }
 
  private:
   void on_read(bool ok) override {
-    if (!ok) return end("no request arrived", grpc::StatusCode::INVALID_ARGUMENT);
-    Result<CallRequest> parsed = request();
+    if (!ok) return end_with_error("no request arrived", grpc::StatusCode::INVALID_ARGUMENT);
+    Result<CallRequest> parsed = decode_request();
     read_buffer_.Clear();
     if (!parsed) {
-      core_->log_fault("ended a call: " + parsed.error().text, {}, remote_addr_);
-      return end(parsed.error().text, grpc::StatusCode::INVALID_ARGUMENT);
+      core_->log_peer_fault("ended a call: " + parsed.error().text, {}, remote_addr_);
+      return end_with_error(parsed.error().text, grpc::StatusCode::INVALID_ARGUMENT);
     }
     {
       const std::lock_guard lock(mutex_);
       has_request_ = true;
     }
-    core_->notify_owner([&](PeerEvents& events, const Logger&) {
+    core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
       events.on_call(std::move(*parsed), [weak = weak_from_this()](const CallReply& reply) {
-        if (const auto self = weak.lock()) self->answer(reply);
+        if (const auto self = weak.lock()) self->send_reply(reply);
       });
     });
   }
-  void on_cancelled() override { end("the caller has disconnected", grpc::StatusCode::CANCELLED); }
-  void on_done() override { core_->forget(core_->calls, this); }
+  void on_cancelled() override {
+    end_with_error("the caller has disconnected", grpc::StatusCode::CANCELLED);
+  }
+  void on_done() override { core_->unregister_stream(core_->incoming_calls, this); }
   // Decodes the received request. Fails if it is too large or malformed.
-  [[nodiscard]] Result<CallRequest> request() const {
+  [[nodiscard]] Result<CallRequest> decode_request() const {
     if (read_buffer_.Length() > kMaxCallRequestSizeBytes) return Error{"its request is too large"};
-    return decoded(read_buffer_, codec::decode_call_request);
+    return decode_buffer(read_buffer_, codec::decode_call_request);
   }
   // Sends `reply` and finishes the call, unless the call has already finished.
-  void answer(const CallReply& reply) {
-    std::string bytes = encoded(reply);
+  void send_reply(const CallReply& reply) {
+    std::string bytes = encode_message(reply);
     if (!try_mark_finished()) return;
-    write_buffer_ = to_buffer(std::move(bytes));
+    write_buffer_ = to_grpc_buffer(std::move(bytes));
     write_and_finish(write_buffer_);
   }
   [[nodiscard]] bool try_mark_finished() {
@@ -190,7 +193,7 @@ class IncomingCall final : public AcceptedStream,
     return !std::exchange(is_finished_, true);
   }
 
-  const std::shared_ptr<Core> core_;
+  const std::shared_ptr<NetworkCore> core_;
   const std::string remote_addr_;
   const std::uint64_t began_at_ms_;
   grpc::ByteBuffer read_buffer_;

@@ -154,7 +154,7 @@ MessageType visit_field_pairs([[maybe_unused]] auto visit_pair, MessageScalars& 
 }
 
 // Converts `message` to its wire layout. The result refers to `message`.
-inline FlatMessageView flat(const PeerMessage& message) {
+inline FlatMessageView flatten_message(const PeerMessage& message) {
   const auto& [from, to, term, body] = message.message;
   FlatMessageView out;
   std::tie(out.group, out.from, out.to, out.term) = std::tie(message.group, from, to, term);
@@ -206,27 +206,27 @@ inline bool unflatten_message(OwnedFlatMessage& in, PeerMessage& message) {
 // Returns `message` in the flat form that is written as protobuf.
 template <class Out>
 FlatMessageView record_to_encode(const PeerMessage& message, const FieldWriter<Out>& /*by*/) {
-  return detail::flat(message);
+  return detail::flatten_message(message);
 }
 
 // Decodes a Raft message and appends it to `messages`. Returns false if it is malformed. Unknown
 // types from newer nodes are skipped; the protocol version says which types both nodes know.
-inline bool read_into(std::vector<PeerMessage>& messages, std::string_view bytes,
-                      const FieldReader& /*by*/) {
+inline bool decode_list_element(std::vector<PeerMessage>& messages, std::string_view bytes,
+                                const FieldReader& /*by*/) {
   OwnedFlatMessage in;
-  if (!read(bytes, in)) return false;
+  if (!read_record(bytes, in)) return false;
   if (!detail::unflatten_message(in, messages.emplace_back())) messages.pop_back();
   return true;
 }
 
 // Encodes an optional field of a frame with nanopb. The next overload decodes it.
 template <class Message, class Out>
-void nanopb_field(FieldWriter<Out>& field, std::uint32_t number, const auto& record) {
+void visit_nanopb_field(FieldWriter<Out>& field, std::uint32_t number, const auto& record) {
   if (record) field.encoded(number, protobuf::encode<Message>(*record));
 }
 
 template <class Message>
-void nanopb_field(FieldReader& field, std::uint32_t number, auto& record) {
+void visit_nanopb_field(FieldReader& field, std::uint32_t number, auto& record) {
   field.encoded(number, number, [&](std::uint32_t, std::string_view bytes) {
     return protobuf::decode<Message>(bytes, record.emplace());
   });
@@ -234,10 +234,10 @@ void nanopb_field(FieldReader& field, std::uint32_t number, auto& record) {
 
 template <Is<Frame> Record>
 void describe(auto& field, Record& frame) {
-  nanopb_field<proto::Hello>(field, 1, frame.hello);
-  nanopb_field<proto::HelloReply>(field, 2, frame.hello_reply);
+  visit_nanopb_field<proto::Hello>(field, 1, frame.hello);
+  visit_nanopb_field<proto::HelloReply>(field, 2, frame.hello_reply);
   field(3, frame.messages);
-  nanopb_field<proto::NodeStatus>(field, 4, frame.status);
+  visit_nanopb_field<proto::NodeStatus>(field, 4, frame.status);
   field(5, frame.forwarded, kMaxItemsPerFrame);
   field(6, frame.forwarded_replies, kMaxItemsPerFrame);
   field(7, frame.heard);
@@ -245,9 +245,9 @@ void describe(auto& field, Record& frame) {
   field(9, frame.piece);
   field(10, frame.published, kMaxItemsPerFrame);
   if constexpr (std::is_const_v<Record>) {
-    for (const auto& [kind, bytes] : frame.encoded) field.encoded(number_of(kind), bytes);
+    for (const auto& [kind, bytes] : frame.encoded) field.encoded(to_uint64(kind), bytes);
   } else {
-    field.encoded(number_of(MessageKind::kFirst), number_of(MessageKind::kLast),
+    field.encoded(to_uint64(MessageKind::kFirst), to_uint64(MessageKind::kLast),
                   [&](std::uint32_t number, std::string_view bytes) {
                     frame.encoded.push_back({static_cast<MessageKind>(number), std::string(bytes)});
                     return frame.encoded.size() <= kMaxItemsPerFrame;
@@ -271,16 +271,16 @@ namespace detail {
 
 }  // namespace detail
 
-inline void encode(const Frame& frame, std::string& out) { append(out, frame); }
+inline void encode(const Frame& frame, std::string& out) { append_record(out, frame); }
 
 inline Result<Frame> decode_frame(std::string_view bytes) {
   Frame frame;
-  if (!read(bytes, frame) || !detail::is_valid(frame)) {
+  if (!read_record(bytes, frame) || !detail::is_valid(frame)) {
     return detail::damaged_record_error("Frame", "it is incomplete or damaged");
   }
   // Skip published messages of kinds that only newer releases know.
   std::erase_if(frame.published,
-                [](const Published& part) { return part.kind > PublishedKind::kCountReply; });
+                [](const Published& part) { return part.kind > PubSubMessageKind::kCountReply; });
   return frame;
 }
 
@@ -296,7 +296,7 @@ inline Result<CallRequest> decode_call_request(std::string_view bytes) {
     return detail::damaged_record_error("CallRequest", "it is incomplete or damaged");
   }
   const AdminAction action = request.admin ? request.admin->action : AdminAction::kLeave;
-  if (action < AdminAction::kLeave || action > AdminAction::kNoteBackup ||
+  if (action < AdminAction::kLeave || action > AdminAction::kRecordBackup ||
       action == AdminAction::kCompact) {
     return detail::damaged_record_error("CallRequest", "its action is unknown");
   }
@@ -320,7 +320,7 @@ inline Result<CallReply> decode_call_reply(std::string_view bytes) {
 // ---- Snapshots ----------------------------------------------------------------------------------
 
 // A snapshot offer in its wire layout.
-struct FlatOffer {
+struct FlatSnapshotOffer {
   FlatMessage<std::vector<std::string_view>, std::optional<raft::Configuration>> message;
   std::string cluster_id;
   SnapshotMetadata metadata;
@@ -328,13 +328,13 @@ struct FlatOffer {
 
 // A frame of a snapshot transfer in its wire layout: either the offer or a chunk of rows.
 struct FlatSnapshotFrame {
-  std::optional<FlatOffer> offer;
+  std::optional<FlatSnapshotOffer> offer;
   std::optional<SnapshotChunk> chunk;
 };
 
 inline void encode(const SnapshotOffer& offer, std::string& out) {
-  const FlatMessageView message = detail::flat(offer.message);
-  FlatOffer flat{{message}, offer.cluster_id, offer.metadata};
+  const FlatMessageView message = detail::flatten_message(offer.message);
+  FlatSnapshotOffer flat{{message}, offer.cluster_id, offer.metadata};
   if (message.configuration != nullptr) flat.message.configuration = *message.configuration;
   out += protobuf::encode<proto::SnapshotFrame>(FlatSnapshotFrame{std::move(flat), {}});
 }

@@ -54,11 +54,11 @@ inline constexpr const char* kHeartbeatsMethod = "/seshat.Peer/Heartbeats";
 inline constexpr std::size_t kMaxHelloSizeBytes = 16 * 1024;
 // The maximum number of incoming streams that have not finished their handshake.
 inline constexpr std::size_t kMaxPendingHandshakes = 16;
-inline constexpr std::size_t kMaxCalls = 16;  // limit of concurrent incoming calls
+inline constexpr std::size_t kMaxIncomingCalls = 16;  // limit of concurrent incoming calls
 inline constexpr std::size_t kMaxCallRequestSizeBytes = 16 * 1024;
 // The size limit of a call's messages. It is large because a reply may contain the membership
 // record.
-inline constexpr std::size_t kMaxCallSizeBytes = 1 << 20;
+inline constexpr std::size_t kMaxCallMessageBytes = 1 << 20;
 inline constexpr std::uint64_t kMaxCallDurationMs = 60'000;
 inline constexpr std::size_t kMaxIncomingSnapshots = 8;
 inline constexpr std::size_t kDiskThreads = 2;
@@ -69,12 +69,12 @@ inline constexpr int kKeepaliveTimeoutMs = 5000;
 inline constexpr std::uint64_t kShutdownTimeoutMs = 500;
 // The period of the timer thread, in ticks, while all streams are up and nothing else is in
 // progress.
-inline constexpr std::uint64_t kIdlePeriodTicks = 8;
+inline constexpr std::uint64_t kIdleTimerPeriodTicks = 8;
 
 // ---- Frames in gRPC's buffers -------------------------------------------------------------------
 
 // Wraps `bytes` in a gRPC buffer without copying. gRPC frees the string after its last use.
-inline grpc::ByteBuffer to_buffer(std::string bytes) {
+inline grpc::ByteBuffer to_grpc_buffer(std::string bytes) {
   auto* owned = new std::string(std::move(bytes));
   const auto destroy = [](void* text) { delete static_cast<std::string*>(text); };
   const grpc::Slice slice(owned->data(), owned->size(), destroy, owned);
@@ -82,7 +82,7 @@ inline grpc::ByteBuffer to_buffer(std::string bytes) {
 }
 
 template <class Message>
-std::string encoded(const Message& message, std::size_t size_hint = 0) {
+std::string encode_message(const Message& message, std::size_t size_hint = 0) {
   std::string bytes;
   bytes.reserve(size_hint);
   codec::encode(message, bytes);
@@ -92,7 +92,7 @@ std::string encoded(const Message& message, std::size_t size_hint = 0) {
 // Calls `decode` with the bytes in `buffer` and returns its result, which must not point into the
 // bytes.
 template <class Decode>
-auto decoded(const grpc::ByteBuffer& buffer, Decode decode) -> decltype(decode("")) {
+auto decode_buffer(const grpc::ByteBuffer& buffer, Decode decode) -> decltype(decode("")) {
   grpc::Slice slice;
   if (!buffer.TrySingleSlice(&slice).ok() && !buffer.DumpToSingleSlice(&slice).ok()) {
     return Error{"a message can't be read from its buffer"};
@@ -100,8 +100,8 @@ auto decoded(const grpc::ByteBuffer& buffer, Decode decode) -> decltype(decode("
   return decode({reinterpret_cast<const char*>(slice.begin()), slice.size()});
 }
 
-inline Result<Frame> to_frame(const grpc::ByteBuffer& buffer) {
-  return decoded(buffer, codec::decode_frame);
+inline Result<Frame> frame_from_buffer(const grpc::ByteBuffer& buffer) {
+  return decode_buffer(buffer, codec::decode_frame);
 }
 
 inline std::size_t max_frame_size_bytes(const PeerQueueLimits& limits) {
@@ -110,7 +110,7 @@ inline std::size_t max_frame_size_bytes(const PeerQueueLimits& limits) {
 }
 
 // Returns the size limit of a snapshot chunk, which may contain a row as large as a log entry.
-inline std::size_t max_chunk_size_bytes(const PeerQueueLimits& limits) {
+inline std::size_t max_snapshot_chunk_bytes(const PeerQueueLimits& limits) {
   const std::size_t size_bytes = limits.max_message_size_bytes + kSnapshotChunkSizeBytes;
   return std::min<std::size_t>(size_bytes, std::numeric_limits<int>::max());
 }
@@ -119,7 +119,7 @@ inline std::size_t max_chunk_size_bytes(const PeerQueueLimits& limits) {
 
 class IncomingPeerStream;
 class IncomingCall;
-class IncomingHeartbeats;
+class IncomingHeartbeatStream;
 class IncomingSnapshotStream;
 class OutgoingPeerStream;
 class OutgoingSnapshot;
@@ -159,7 +159,7 @@ struct Peer {
 };
 
 // Records which stream uses a SnapshotWriter.
-struct SnapshotWriterUse {
+struct SnapshotWriterState {
   std::weak_ptr<IncomingSnapshotStream> holder;
   bool is_closed = false;  // the writer has finished or failed, and can't be used again
 };
@@ -168,12 +168,12 @@ using PeerMap = std::map<NodeId, std::shared_ptr<Peer>>;
 
 // The state that all streams and calls share. It outlives the Peers object while the node still
 // holds an `answer` callback of PeerEvents, or gRPC holds a call.
-struct Core : std::enable_shared_from_this<Core> {
-  Core(PeerOptions peer_options, PeerEvents& events, const Logger& logger);
+struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
+  NetworkCore(PeerOptions peer_options, PeerEvents& events, const Logger& logger);
 
   const PeerOptions options;  // options.security is only the initial value of `security`
-  CurrentSecurity security;
-  const std::shared_ptr<AddressBook> addresses = std::make_shared<AddressBook>();
+  ReloadablePeerSecurity security;
+  const std::shared_ptr<AddressBook> address_book = std::make_shared<AddressBook>();
   const std::uint64_t tick_ms;
   // The idle time after which a stream sends a keepalive: just under half the liveness timeout.
   const std::uint64_t keepalive_ms;
@@ -182,7 +182,7 @@ struct Core : std::enable_shared_from_this<Core> {
   std::atomic<std::uint64_t> peers_version = 1;
   // The gRPC completion queue, which the Listener creates. It outlives the Peers object if gRPC
   // can't release a call.
-  std::shared_ptr<CallbackQueue> callbacks;
+  std::shared_ptr<CallbackQueue> callback_queue;
   // The gRPC server, which incoming calls use until they end. It must be destroyed before the
   // completion queue.
   std::unique_ptr<grpc::Server> server;
@@ -192,18 +192,18 @@ struct Core : std::enable_shared_from_this<Core> {
   std::condition_variable state_changed;
   bool should_wake_timer = false;   // the timer thread must wake up, to dial or to tick more often
   bool is_accepting_calls = false;  // gRPC waits for the next incoming call
-  bool has_callback_thread_ended = false;  // run_callbacks() has finished
+  bool has_callback_thread_ended = false;  // run_callback_thread() has finished
   std::optional<Hello> hello;
   std::shared_ptr<const PeerMap> peers;  // the peers to dial; the map is replaced, never modified
   // These maps keep streams and calls alive until gRPC has released them.
   std::map<OutgoingRpc*, std::shared_ptr<OutgoingRpc>> outgoing_rpcs;
   std::map<IncomingPeerStream*, std::shared_ptr<IncomingPeerStream>> incoming_streams;
-  std::map<IncomingHeartbeats*, std::shared_ptr<IncomingHeartbeats>> heartbeat_streams;
-  std::map<IncomingCall*, std::shared_ptr<IncomingCall>> calls;
+  std::map<IncomingHeartbeatStream*, std::shared_ptr<IncomingHeartbeatStream>> heartbeat_streams;
+  std::map<IncomingCall*, std::shared_ptr<IncomingCall>> incoming_calls;
   std::map<OutgoingSnapshot*, std::shared_ptr<OutgoingSnapshot>> outgoing_snapshots;
   std::map<IncomingSnapshotStream*, std::shared_ptr<IncomingSnapshotStream>> incoming_snapshots;
-  std::map<std::weak_ptr<SnapshotWriter>, SnapshotWriterUse, std::owner_less<>> snapshot_writers;
-  std::shared_ptr<WorkPool> disk_threads;  // threads for disk I/O; null after shutdown
+  std::map<std::weak_ptr<SnapshotWriter>, SnapshotWriterState, std::owner_less<>> snapshot_writers;
+  std::shared_ptr<ThreadPool> disk_threads;  // threads for disk I/O; null after shutdown
   std::map<NodeId, IncomingPeerStream*>
       accepted_streams;  // the newest accepted stream from each peer
   // When a fault was last logged. Further faults within a second are only counted.
@@ -217,7 +217,7 @@ struct Core : std::enable_shared_from_this<Core> {
     return peers;
   }
   // Returns the peer with this id, or null if there is none.
-  [[nodiscard]] std::shared_ptr<Peer> peer(NodeId id) {
+  [[nodiscard]] std::shared_ptr<Peer> find_peer(NodeId id) {
     const std::shared_ptr<const PeerMap> all = current_peers();
     const auto found = all->find(id);
     return found == all->end() ? nullptr : found->second;
@@ -239,14 +239,14 @@ struct Core : std::enable_shared_from_this<Core> {
     should_wake_timer = true;
     state_changed.notify_all();
   }
-  // Keeps an outgoing stream or call alive until forget(). Returns false during shutdown.
+  // Keeps an outgoing stream or call alive until unregister_stream(). Returns false during shutdown.
   [[nodiscard]] bool register_outgoing(const std::shared_ptr<OutgoingRpc>& call);
   // Erases the stream `ended` from the map `kept`. This may destroy the stream, so call it only
   // after gRPC has released the stream.
   template <class Stream>
-  void forget(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ended);
+  void unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ended);
   // Runs `work` on a thread that may block on the disk. Returns false during shutdown.
-  [[nodiscard]] bool post_disk_work(WorkPool::Work work) {
+  [[nodiscard]] bool post_disk_work(ThreadPool::Work work) {
     const std::lock_guard lock(mutex);
     if (!disk_threads) return false;
     disk_threads->post(std::move(work));
@@ -258,41 +258,43 @@ struct Core : std::enable_shared_from_this<Core> {
   }
   // Returns how long a stream to or from a live peer may deliver no data before it counts as
   // broken.
-  [[nodiscard]] std::uint64_t max_stall_ms() const { return 5 * options.liveness_timeout_ms; }
+  [[nodiscard]] std::uint64_t stream_stall_timeout_ms() const {
+    return 5 * options.liveness_timeout_ms;
+  }
   // Returns how long a snapshot's sender may be silent: the liveness timeout, plus the time to send
   // a value of maximum size at 4 MB/s.
-  [[nodiscard]] std::uint64_t max_chunk_silence_ms() const {
+  [[nodiscard]] std::uint64_t snapshot_chunk_timeout_ms() const {
     return options.liveness_timeout_ms + options.limits.configured_message_size_bytes / 4096;
   }
   // Logs a fault of another node, at most one line a second.
-  void log_fault(std::string_view what, NodeId peer, std::string_view from);
+  void log_peer_fault(std::string_view what, NodeId peer, std::string_view from);
   // Logs a fault that recurs until an operator acts. Each combination of fault and host is logged
   // at most once a minute.
   void log_repeated_fault(std::string_view what, const std::string& from);
   // Removes the Raft messages in `frame` whose sender is not `from` or whose receiver is not this
   // node.
-  void drop_misaddressed(NodeId from, Frame& frame) {
+  void drop_misaddressed_messages(NodeId from, Frame& frame) {
     const std::size_t dropped = std::erase_if(frame.messages, [&](const PeerMessage& message) {
       return message.message.from != from || message.message.to != options.self;
     });
-    if (dropped != 0) log_fault("dropped messages that are not this peer's to us", from, "");
+    if (dropped != 0) log_peer_fault("dropped messages that are not this peer's to us", from, "");
   }
 
   // Returns the streams in a map such as `outgoing_rpcs` or `incoming_streams`, copied under the lock.
   template <class Stream>
-  std::vector<std::shared_ptr<Stream>> streams(
+  std::vector<std::shared_ptr<Stream>> list_streams(
       const std::map<Stream*, std::shared_ptr<Stream>>& kept);
   // Calls `notify` with the PeerEvents handler and the logger. Does nothing during shutdown.
   template <class Notify>
-  void notify_owner(Notify notify);
-  // Calls work(), which reports the result of a call or snapshot transfer. Unlike notify_owner(),
+  void notify_event_handler(Notify notify);
+  // Calls work(), which reports the result of a call or snapshot transfer. Unlike notify_event_handler(),
   // it also runs during shutdown, and shutdown waits for it.
   template <class Work>
-  void run_completion(Work work);
-  [[nodiscard]] bool stopping() const { return stopping_; }
-  // Begins the shutdown: disables notify_owner(), and waits for the callbacks that are running.
+  void run_completion_callback(Work work);
+  [[nodiscard]] bool is_stopping() const { return is_stopping_; }
+  // Begins the shutdown: disables notify_event_handler(), and waits for the callbacks that are running.
   void stop_notifying();
-  // Waits until no notify_owner() or run_completion() is running. Call stop_notifying() first.
+  // Waits until no notify_event_handler() or run_completion_callback() is running. Call stop_notifying() first.
   void wait_for_notifications() {
     std::unique_lock lock(mutex);
     state_changed.wait(lock, [&] { return running_notifications_ == 0; });
@@ -302,21 +304,21 @@ struct Core : std::enable_shared_from_this<Core> {
   // Records that a PeerEvents callback has returned. During shutdown, the last one wakes the
   // waiting thread.
   void end_notification() {
-    if (--running_notifications_ > 0 || !stopping_) return;
+    if (--running_notifications_ > 0 || !is_stopping_) return;
     const std::lock_guard lock(mutex);
     state_changed.notify_all();
   }
 
-  PeerClock clock_;
+  PauseIgnoringClock clock_;
   PeerEvents& events_;
-  const Logger log_;
-  std::atomic<bool> stopping_ = false;
-  // The number of notify_owner() and run_completion() calls in progress. Shutdown waits for them.
+  const Logger logger_;
+  std::atomic<bool> is_stopping_ = false;
+  // The number of notify_event_handler() and run_completion_callback() calls in progress. Shutdown waits for them.
   std::atomic<int> running_notifications_ = 0;
 };
 
 template <class Stream>
-std::vector<std::shared_ptr<Stream>> Core::streams(
+std::vector<std::shared_ptr<Stream>> NetworkCore::list_streams(
     const std::map<Stream*, std::shared_ptr<Stream>>& kept) {
   std::vector<std::shared_ptr<Stream>> copies;
   const std::lock_guard lock(mutex);
@@ -326,42 +328,43 @@ std::vector<std::shared_ptr<Stream>> Core::streams(
 }
 
 template <class Notify>
-void Core::notify_owner(Notify notify) {
+void NetworkCore::notify_event_handler(Notify notify) {
   ++running_notifications_;
-  if (!stopping_) notify(events_, log_);
+  if (!is_stopping_) notify(events_, logger_);
   end_notification();
 }
 
 template <class Work>
-void Core::run_completion(Work work) {
+void NetworkCore::run_completion_callback(Work work) {
   ++running_notifications_;
   work();
   end_notification();
 }
 
-inline Core::Core(PeerOptions peer_options, PeerEvents& events, const Logger& logger)
+inline NetworkCore::NetworkCore(PeerOptions peer_options, PeerEvents& events, const Logger& logger)
     : options(std::move(peer_options)),
       security(options.security),
       tick_ms(std::clamp<std::uint64_t>(options.liveness_timeout_ms / 30, 5, 100)),
       keepalive_ms(options.liveness_timeout_ms / 2 - tick_ms),
       peers(std::make_shared<const PeerMap>()),
-      disk_threads(std::make_shared<WorkPool>()),
-      clock_(kIdlePeriodTicks * tick_ms),
+      disk_threads(std::make_shared<ThreadPool>()),
+      clock_(kIdleTimerPeriodTicks * tick_ms),
       events_(events),
-      log_(logger) {}
+      logger_(logger) {}
 
-inline bool Core::register_outgoing(const std::shared_ptr<OutgoingRpc>& call) {
+inline bool NetworkCore::register_outgoing(const std::shared_ptr<OutgoingRpc>& call) {
   const std::lock_guard lock(mutex);
-  if (stopping()) return false;
+  if (is_stopping()) return false;
   outgoing_rpcs.emplace(call.get(), call);
   wake_timer_locked();
   return true;
 }
 
 template <class Stream>
-void Core::forget(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ended) {
+void NetworkCore::unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& kept,
+                                    Stream* ended) {
   // Keep this Core alive, because the stream `ended` may hold the last reference to it.
-  const std::shared_ptr<Core> self = shared_from_this();
+  const std::shared_ptr<NetworkCore> self = shared_from_this();
   std::shared_ptr<Stream> last;
   const std::lock_guard lock(mutex);
   const auto place = kept.find(ended);
@@ -370,16 +373,16 @@ void Core::forget(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ende
   wake_timer_locked();
 }
 
-inline void Core::stop_notifying() {
+inline void NetworkCore::stop_notifying() {
   {
     const std::lock_guard lock(mutex);
-    stopping_ = true;
+    is_stopping_ = true;
     state_changed.notify_all();
   }
   wait_for_notifications();
 }
 
-inline void Core::log_fault(std::string_view what, NodeId peer, std::string_view from) {
+inline void NetworkCore::log_peer_fault(std::string_view what, NodeId peer, std::string_view from) {
   std::uint64_t withheld = 0;
   {
     const std::lock_guard lock(mutex);
@@ -391,12 +394,12 @@ inline void Core::log_fault(std::string_view what, NodeId peer, std::string_view
     fault_logged_at_ms = time_ms;
     withheld = std::exchange(suppressed_faults, 0);
   }
-  notify_owner([&](PeerEvents&, const Logger& log) {
+  notify_event_handler([&](PeerEvents&, const Logger& log) {
     log.warn(what, {{"peer", peer}, {"from", from}, {"withheld", withheld}});
   });
 }
 
-inline void Core::log_repeated_fault(std::string_view what, const std::string& from) {
+inline void NetworkCore::log_repeated_fault(std::string_view what, const std::string& from) {
   constexpr std::uint64_t kRepeatIntervalMs = 60'000;
   constexpr std::size_t kMaxRememberedFaults = 64;
   const std::string host = from.substr(0, from.rfind(':'));  // without the port
@@ -409,7 +412,7 @@ inline void Core::log_repeated_fault(std::string_view what, const std::string& f
     if (logged_at_ms.size() >= kMaxRememberedFaults) return;
     if (!logged_at_ms.emplace(host + " " + std::string(what), time_ms).second) return;
   }
-  notify_owner([&](PeerEvents&, const Logger& log) {
+  notify_event_handler([&](PeerEvents&, const Logger& log) {
     from.empty() ? log.warn(what) : log.warn(what, {{"from", from}});
   });
 }
@@ -419,7 +422,7 @@ inline void Core::log_repeated_fault(std::string_view what, const std::string& f
 // The gRPC settings for both ends of a connection. By default, gRPC pings for each message to
 // estimate the bandwidth, and checks for compression and statistics. Our few streams have fixed
 // limits and need none of that.
-inline constexpr std::array<std::pair<const char*, int>, 6> kStreamArguments{{
+inline constexpr std::array<std::pair<const char*, int>, 6> kCommonChannelArguments{{
     {GRPC_ARG_HTTP2_BDP_PROBE, 0},
     {GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, 4 << 20},
     {GRPC_ARG_HTTP2_MAX_FRAME_SIZE, 1 << 20},
@@ -442,7 +445,7 @@ inline grpc::ChannelArguments channel_arguments(std::size_t max_receive_size_byt
   // Keepalive closes connections that no longer accept data (with TCP_USER_TIMEOUT if available).
   arguments.SetInt(GRPC_ARG_KEEPALIVE_TIME_MS, kKeepaliveTimeMs);
   arguments.SetInt(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, kKeepaliveTimeoutMs);
-  for (const auto& [name, value] : kStreamArguments) arguments.SetInt(name, value);
+  for (const auto& [name, value] : kCommonChannelArguments) arguments.SetInt(name, value);
   arguments.SetMaxReceiveMessageSize(static_cast<int>(max_receive_size_bytes));
   arguments.SetMaxSendMessageSize(static_cast<int>(max_send_size_bytes));
   return arguments;
@@ -450,10 +453,9 @@ inline grpc::ChannelArguments channel_arguments(std::size_t max_receive_size_byt
 
 // Opens a gRPC channel to the node at `addr`, and adds the cluster's secret to `call`. The channel
 // tries the IP addresses in `candidates` in order. If there are none, gRPC resolves the host name.
-[[nodiscard]] inline std::shared_ptr<grpc::Channel> connect(Core& core, const std::string& addr,
-                                                            const IpAddresses& candidates,
-                                                            grpc::ClientContext& call,
-                                                            grpc::ChannelArguments arguments) {
+[[nodiscard]] inline std::shared_ptr<grpc::Channel> open_peer_channel(
+    NetworkCore& core, const std::string& addr, const IpAddresses& candidates,
+    grpc::ClientContext& call, grpc::ChannelArguments arguments) {
   const auto security = core.security.get();
   add_secret(call, *security);
   const std::optional<HostPort> named = split_address(addr);

@@ -3,7 +3,7 @@
 // both.
 //
 //   dialer    open_channel() ── TLS, if configured ──> server_credentials()    listener
-//             add_secret()   ── with every call ─────> why_rejected()
+//             add_secret()   ── with every call ─────> authentication_error()
 //
 // TLS is mutual: both sides present a certificate signed by the authority in peer_tls.ca_file. The
 // secret is sent as metadata of each call and compared in constant time. Without TLS, anyone who
@@ -65,7 +65,7 @@ inline constexpr const char* kSecretMetadataKey = "seshat-secret-bin";
 // Returns the credentials for the listener. Each new connection uses the current certificate of
 // `security`, which must outlive the server.
 [[nodiscard]] std::shared_ptr<grpc::ServerCredentials> server_credentials(
-    const CurrentSecurity& security);
+    const ReloadablePeerSecurity& security);
 
 // Adds the shared secret, if there is one, to the metadata of a call that has not started yet.
 void add_secret(grpc::ClientContext& context, const PeerSecurity& security);
@@ -73,8 +73,8 @@ void add_secret(grpc::ClientContext& context, const PeerSecurity& security);
 using Metadata = std::multimap<grpc::string_ref, grpc::string_ref>;
 // Checks the secret in a call's metadata. Returns the error text for the caller, or nullopt if the
 // call is accepted.
-[[nodiscard]] std::optional<std::string> why_rejected(const Metadata& metadata,
-                                                      const PeerSecurity& security);
+[[nodiscard]] std::optional<std::string> authentication_error(const Metadata& metadata,
+                                                              const PeerSecurity& security);
 
 // Returns gRPC's reason for a failed connection, with advice added if it points to a TLS problem.
 [[nodiscard]] std::string with_tls_advice(const std::string& reason, const PeerSecurity& security);
@@ -82,7 +82,7 @@ using Metadata = std::multimap<grpc::string_ref, grpc::string_ref>;
 // Starts to collect gRPC's log lines about handshakes and errors, instead of writing them to
 // stderr. A listener learns about failed handshakes only this way. Does nothing if GRPC_VERBOSITY
 // is set in the environment.
-void collect_grpc_log(const PeerSecurity& security);
+void start_grpc_log_capture(const PeerSecurity& security);
 
 struct GrpcLogLine {
   std::string text;  // the message for this node's log
@@ -90,7 +90,7 @@ struct GrpcLogLine {
 
   friend auto operator<=>(const GrpcLogLine&, const GrpcLogLine&) = default;
 };
-// Removes and returns the lines that collect_grpc_log() has gathered: at most 16, without
+// Removes and returns the lines that start_grpc_log_capture() has gathered: at most 16, without
 // duplicates.
 [[nodiscard]] std::vector<GrpcLogLine> take_grpc_log();
 
@@ -105,7 +105,7 @@ inline std::shared_ptr<grpc::Channel> open_channel(const std::string& addr,
     return grpc::CreateCustomChannel(addr, grpc::InsecureChannelCredentials(), arguments);
   }
   grpc::SslCredentialsOptions options;
-  options.pem_root_certs = security.authority;
+  options.pem_root_certs = security.ca_certificate;
   options.pem_private_key = security.private_key;
   options.pem_cert_chain = security.certificate;
   if (!security.server_name.empty()) arguments.SetSslTargetNameOverride(security.server_name);
@@ -115,56 +115,57 @@ inline std::shared_ptr<grpc::Channel> open_channel(const std::string& addr,
 // Adapts server credentials from gRPC's C API to its C++ API, and owns them. Only credentials from
 // the C API can change their certificate at run time.
 template <class Base = grpc::ServerCredentials>
-class CoreCredentials final : public Base {
+class CApiServerCredentials final : public Base {
  public:
-  explicit CoreCredentials(grpc_server_credentials* core) : Base(core) {}
+  explicit CApiServerCredentials(grpc_server_credentials* core) : Base(core) {}
 };
 
 // The specialization for older versions of gRPC, whose base class is only an interface.
 template <class Base>
   requires std::is_abstract_v<Base>
-class CoreCredentials<Base> final : public Base {
+class CApiServerCredentials<Base> final : public Base {
  public:
-  explicit CoreCredentials(grpc_server_credentials* core) : core_(core) {}
-  CoreCredentials(const CoreCredentials&) = delete;
-  CoreCredentials& operator=(const CoreCredentials&) = delete;
-  ~CoreCredentials() override { grpc_server_credentials_release(core_); }
+  explicit CApiServerCredentials(grpc_server_credentials* core) : c_credentials_(core) {}
+  CApiServerCredentials(const CApiServerCredentials&) = delete;
+  CApiServerCredentials& operator=(const CApiServerCredentials&) = delete;
+  ~CApiServerCredentials() override { grpc_server_credentials_release(c_credentials_); }
 
   void SetAuthMetadataProcessor(
       const std::shared_ptr<grpc::AuthMetadataProcessor>& /*processor*/) override {}
 
  private:
   int AddPortToServer(const std::string& addr, grpc_server* server) override {
-    return grpc_server_add_http2_port(server, addr.c_str(), core_);
+    return grpc_server_add_http2_port(server, addr.c_str(), c_credentials_);
   }
 
-  grpc_server_credentials* const core_;
+  grpc_server_credentials* const c_credentials_;
 };
 
-// Gives gRPC the current certificate before each handshake. `security` is a CurrentSecurity.
+// Gives gRPC the current certificate before each handshake. `security` is a ReloadablePeerSecurity.
 inline grpc_ssl_certificate_config_reload_status fetch_certificate(
     void* security, grpc_ssl_server_certificate_config** config) {
-  const auto now = static_cast<const CurrentSecurity*>(security)->get();
+  const auto now = static_cast<const ReloadablePeerSecurity*>(security)->get();
   const grpc_ssl_pem_key_cert_pair pair = {now->private_key.c_str(), now->certificate.c_str()};
-  *config = grpc_ssl_server_certificate_config_create(now->authority.c_str(), &pair, 1);
+  *config = grpc_ssl_server_certificate_config_create(now->ca_certificate.c_str(), &pair, 1);
   return GRPC_SSL_CERTIFICATE_CONFIG_RELOAD_NEW;
 }
 
 inline std::shared_ptr<grpc::ServerCredentials> server_credentials(
-    const CurrentSecurity& security) {
+    const ReloadablePeerSecurity& security) {
   if (!security.get()->has_tls()) return grpc::InsecureServerCredentials();
-  return std::make_shared<CoreCredentials<>>(grpc_ssl_server_credentials_create_with_options(
+  return std::make_shared<CApiServerCredentials<>>(grpc_ssl_server_credentials_create_with_options(
       grpc_ssl_server_credentials_create_options_using_config_fetcher(
           GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY, &fetch_certificate,
-          const_cast<CurrentSecurity*>(&security))));  // NOLINT(*-const-cast): gRPC takes a void*
+          const_cast<ReloadablePeerSecurity*>(
+              &security))));  // NOLINT(*-const-cast): gRPC takes a void*
 }
 
 inline void add_secret(grpc::ClientContext& context, const PeerSecurity& security) {
   if (!security.secrets.empty()) context.AddMetadata(kSecretMetadataKey, security.secrets.front());
 }
 
-inline std::optional<std::string> why_rejected(const Metadata& metadata,
-                                               const PeerSecurity& security) {
+inline std::optional<std::string> authentication_error(const Metadata& metadata,
+                                                       const PeerSecurity& security) {
   const auto sent_secret = metadata.find(kSecretMetadataKey);
   if (sent_secret == metadata.end()) {
     if (security.secrets.empty()) return std::nullopt;
@@ -251,7 +252,7 @@ inline GrpcLog& grpc_log() {
 }
 
 // Returns the text between `name` and the next double quote, or "" if `name` does not occur.
-inline std::string quoted_after(std::string_view text, std::string_view name) {
+inline std::string extract_quoted_value(std::string_view text, std::string_view name) {
   const std::size_t found = text.find(name);
   if (found == std::string_view::npos) return {};
   const std::string_view rest = text.substr(found + name.size());
@@ -269,13 +270,13 @@ inline GrpcLogLine parse_handshake_failure(std::string_view text) {
   }
   if (why.empty()) why = text.substr(0, text.find(" {"));
   return {"refused a node: the TLS handshake failed: " + why,
-          quoted_after(text, "target_address:\"")};
+          extract_quoted_value(text, "target_address:\"")};
 }
 
 #ifdef SESHAT_GRPC_HAS_LOG_FUNCTION
 
 // Receives a line of gRPC's log. Keeps errors and handshake failures for take_grpc_log().
-inline void collect_grpc_line(gpr_log_func_args* record) {
+inline void capture_grpc_log_line(gpr_log_func_args* record) {
   const std::string_view file = record->file;
   const std::string_view text = record->message;
   const bool is_from_listener = file.ends_with("chttp2_server.cc");
@@ -291,15 +292,15 @@ inline void collect_grpc_line(gpr_log_func_args* record) {
   if (kept.lines.size() < GrpcLog::kMaxLines) kept.lines.insert(std::move(line));
 }
 
-inline void collect_grpc_log(const PeerSecurity& security) {
+inline void start_grpc_log_capture(const PeerSecurity& security) {
   if (std::getenv("GRPC_VERBOSITY") != nullptr) return;
-  gpr_set_log_function(&collect_grpc_line);
+  gpr_set_log_function(&capture_grpc_log_line);
   if (security.has_tls()) gpr_set_log_verbosity(GPR_LOG_SEVERITY_DEBUG);
 }
 
 #else
 
-inline void collect_grpc_log(const PeerSecurity&) {}
+inline void start_grpc_log_capture(const PeerSecurity&) {}
 
 #endif
 #undef SESHAT_GRPC_HAS_LOG_FUNCTION

@@ -31,13 +31,13 @@ inline constexpr std::size_t kMessageOverheadBytes = 64;
 }
 
 // The AppendEntries messages that wait to be sent to one peer.
-class EntryQueue {
+class AppendEntriesQueue {
  public:
   struct QueuedAppend {
     PeerMessage message;
     std::size_t size_bytes = 0;  // the result of message_size_bytes()
 
-    [[nodiscard]] raft::AppendEntries& append() {
+    [[nodiscard]] raft::AppendEntries& append_entries_rpc() {
       return std::get<raft::AppendEntries>(message.message.body);
     }
   };
@@ -47,7 +47,7 @@ class EntryQueue {
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
   [[nodiscard]] const QueuedAppend& front() const { return queue_.front(); }
   // Returns whether a message of `group` is queued.
-  [[nodiscard]] bool has(GroupId group) const {
+  [[nodiscard]] bool has_message_for(GroupId group) const {
     return std::ranges::find(queue_, group, group_of) != queue_.end();
   }
 
@@ -57,8 +57,9 @@ class EntryQueue {
     size_bytes_ += next.size_bytes;
     const auto last = std::ranges::find(queue_.rbegin(), queue_.rend(), group_of(next), group_of);
     if (last == queue_.rend() || !can_merge(*last, next)) return queue_.push_back(std::move(next));
-    raft::AppendEntries merged = std::exchange(last->append(), std::move(next.append()));
-    raft::AppendEntries& newest = last->append();
+    raft::AppendEntries merged =
+        std::exchange(last->append_entries_rpc(), std::move(next.append_entries_rpc()));
+    raft::AppendEntries& newest = last->append_entries_rpc();
     std::ranges::move(newest.entries, std::back_inserter(merged.entries));
     newest.entries = std::move(merged.entries);
     newest.prev_log_index = merged.prev_log_index;
@@ -75,11 +76,11 @@ class EntryQueue {
   // Splits the first message, so that it has at most `max_size_bytes`, or only one entry.
   void split_front_to_fit(std::size_t max_size_bytes) {
     if (empty() || front().size_bytes <= max_size_bytes ||
-        queue_.front().append().entries.size() == 1)
+        queue_.front().append_entries_rpc().entries.size() == 1)
       return;
     QueuedAppend rest = std::move(queue_.front());
     queue_.pop_front();
-    QueuedAppend first = split_off(rest, max_size_bytes);
+    QueuedAppend first = split_off_first_entries(rest, max_size_bytes);
     const auto later = std::ranges::find(queue_, group_of(rest), group_of);
     queue_.insert(later, std::move(rest));
     queue_.push_front(std::move(first));
@@ -90,25 +91,27 @@ class EntryQueue {
   [[nodiscard]] static GroupId group_of(const QueuedAppend& queued) { return queued.message.group; }
   // Returns whether two queued AppendEntries messages can be sent as one.
   [[nodiscard]] static bool can_merge(QueuedAppend& last, QueuedAppend& next) {
-    const raft::Entry& end = last.append().entries.back();
+    const raft::Entry& end = last.append_entries_rpc().entries.back();
     return last.message.message.term == next.message.message.term &&
-           !last.append().asks_for_times && end.index == next.append().prev_log_index &&
-           end.term == next.append().prev_log_term;
+           !last.append_entries_rpc().asks_for_times &&
+           end.index == next.append_entries_rpc().prev_log_index &&
+           end.term == next.append_entries_rpc().prev_log_term;
   }
   // Removes and returns the first entries of `rest`: as many as fit into `max_size_bytes`, but at
   // least one. `rest` must be larger than `max_size_bytes`.
-  [[nodiscard]] static QueuedAppend split_off(QueuedAppend& rest, std::size_t max_size_bytes) {
-    std::vector<raft::Entry> entries = std::exchange(rest.append().entries, {});
+  [[nodiscard]] static QueuedAppend split_off_first_entries(QueuedAppend& rest,
+                                                            std::size_t max_size_bytes) {
+    std::vector<raft::Entry> entries = std::exchange(rest.append_entries_rpc().entries, {});
     QueuedAppend first{rest.message, kMessageOverheadBytes};
     auto next = entries.begin();
     do {
       first.size_bytes += next->size_bytes();
-      first.append().entries.push_back(std::move(*next++));
+      first.append_entries_rpc().entries.push_back(std::move(*next++));
     } while (first.size_bytes + next->size_bytes() <= max_size_bytes);
     entries.erase(entries.begin(), next);
-    rest.append().entries = std::move(entries);
-    rest.append().prev_log_index = first.append().entries.back().index;
-    rest.append().prev_log_term = first.append().entries.back().term;
+    rest.append_entries_rpc().entries = std::move(entries);
+    rest.append_entries_rpc().prev_log_index = first.append_entries_rpc().entries.back().index;
+    rest.append_entries_rpc().prev_log_term = first.append_entries_rpc().entries.back().term;
     rest.size_bytes -= first.size_bytes - kMessageOverheadBytes;
     return first;
   }

@@ -6,7 +6,7 @@
 //
 // TCP delivers in order, so on a slow or lossy link a heartbeat can wait seconds behind entries.
 // While the stream has load, this connection carries copies of heartbeats, acknowledgements, votes
-// and the status (PeerLink::take_urgent_copies). Raft accepts duplicates, in any order.
+// and the status (PeerLink::take_urgent_duplicates). Raft accepts duplicates, in any order.
 //
 // Its first frame has the token of the stream's handshake. It ends with the stream. If it fails
 // alone, the stream continues, and dials it again.
@@ -26,21 +26,22 @@ namespace seshat::peer_detail {
 
 // The sending side of a second connection to a peer. It carries copies of heartbeats, so that they
 // do not wait behind log entries.
-class OutgoingHeartbeats final : public DialedStream, public OutgoingRpc {
+class OutgoingHeartbeatStream final : public ClientStreamReactor, public OutgoingRpc {
  public:
-  OutgoingHeartbeats(std::shared_ptr<Core> core, std::shared_ptr<Peer> peer)
-      : DialedStream(core->callbacks), core_(std::move(core)), peer_(std::move(peer)) {}
+  OutgoingHeartbeatStream(std::shared_ptr<NetworkCore> core, std::shared_ptr<Peer> peer)
+      : ClientStreamReactor(core->callback_queue), core_(std::move(core)), peer_(std::move(peer)) {}
 
   // Opens the heartbeat connection. `stream_token` tells the peer which main stream it belongs to.
   void start(std::uint64_t stream_token) {
     Frame frame;
     frame.stream_token = stream_token;
-    write_buffer_ = to_buffer(encoded(frame));
+    write_buffer_ = to_grpc_buffer(encode_message(frame));
     // Keep this object alive for writes from other threads. on_read() or on_written() releases it.
-    hold();
-    begin(
-        connect(*core_, peer_->addr, core_->addresses->candidates(peer_->addr), context_,
-                channel_arguments(kMaxHelloSizeBytes, max_frame_size_bytes(core_->options.limits))),
+    add_ref();
+    open_stream(
+        open_peer_channel(
+            *core_, peer_->addr, core_->address_book->candidate_ips(peer_->addr), context_,
+            channel_arguments(kMaxHelloSizeBytes, max_frame_size_bytes(core_->options.limits))),
         kHeartbeatsMethod, write_buffer_, read_buffer_);
   }
   // Sends the pending duplicates of heartbeats, votes and replies. On an idle connection, it sends
@@ -50,13 +51,13 @@ class OutgoingHeartbeats final : public DialedStream, public OutgoingRpc {
     std::unique_lock lock(peer_->mutex);
     if (is_writing_ || has_ended_) return;
     const std::uint64_t now_ms = core_->now_ms();
-    std::optional<Frame> frame = peer_->link.take_urgent_copies(now_ms);
+    std::optional<Frame> frame = peer_->link.take_urgent_duplicates(now_ms);
     if (!frame && now_ms - last_write_at_ms_ >= kKeepaliveTimeMs) frame.emplace();
     if (!frame) return;
     is_writing_ = true;
     last_write_at_ms_ = now_ms;
     lock.unlock();
-    write_buffer_ = to_buffer(encoded(*frame));
+    write_buffer_ = to_grpc_buffer(encode_message(*frame));
     write(write_buffer_);
   }
   void abort_call(std::string /*reason*/) override {
@@ -80,20 +81,20 @@ class OutgoingHeartbeats final : public DialedStream, public OutgoingRpc {
     has_read_ended_ = true;
     if (is_writing_) return;
     lock.unlock();
-    release();
+    release_ref();
   }
   void on_written(bool /*ok*/) override {
     std::unique_lock lock(peer_->mutex);
     is_writing_ = false;
     if (!has_read_ended_) return;
     lock.unlock();
-    release();
+    release_ref();
   }
   void on_done(const grpc::Status& /*status*/) override {
-    core_->forget<OutgoingRpc>(core_->outgoing_rpcs, this);
+    core_->unregister_stream<OutgoingRpc>(core_->outgoing_rpcs, this);
   }
 
-  const std::shared_ptr<Core> core_;
+  const std::shared_ptr<NetworkCore> core_;
   const std::shared_ptr<Peer> peer_;
   grpc::ByteBuffer read_buffer_;
   grpc::ByteBuffer write_buffer_;

@@ -24,13 +24,13 @@
 namespace seshat::peer_detail {
 
 // The base class of incoming peer and snapshot streams. It lets any thread end the stream safely.
-class IncomingStream : public AcceptedStream {
+class IncomingStream : public ServerStreamReactor {
  public:
   // Starts to read the next message.
   void start() { read(read_buffer_); }
   // Ends the stream with this status. Any thread may call it. Only the first reason is kept.
   void end(std::string reason, grpc::StatusCode code) {
-    if (!claim()) return;
+    if (!try_pin()) return;
     {
       const std::lock_guard lock(mutex_);
       if (!std::exchange(is_ending_, true)) {
@@ -39,12 +39,12 @@ class IncomingStream : public AcceptedStream {
       }
     }
     on_ending();
-    release_claim();
+    unpin();
   }
 
  protected:
-  IncomingStream(std::shared_ptr<Core> core, std::unique_ptr<ServerCall> arrival)
-      : AcceptedStream(core->callbacks, std::move(arrival)),
+  IncomingStream(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> arrival)
+      : ServerStreamReactor(core->callback_queue, std::move(arrival)),
         core_(std::move(core)),
         remote_addr_(context().peer()),
         began_at_ms_(core_->now_ms()) {}
@@ -52,20 +52,20 @@ class IncomingStream : public AcceptedStream {
   // Called when the stream begins to end. gRPC's Finish may be called as soon as this returns.
   virtual void on_ending() {}
 
-  // Defers gRPC's Finish until release_claim(), so that the caller may use the stream. Returns
+  // Defers gRPC's Finish until unpin(), so that the caller may use the stream. Returns
   // false if the stream has already finished.
-  [[nodiscard]] bool claim() {
+  [[nodiscard]] bool try_pin() {
     const std::lock_guard lock(mutex_);
     if (is_finished_) return false;
-    ++claim_count_;
+    ++pin_count_;
     return true;
   }
-  // Undoes one claim(). Calls gRPC's Finish if the stream is ending and no other claim remains.
-  void release_claim() {
+  // Undoes one try_pin(). Calls gRPC's Finish if the stream is ending and no other claim remains.
+  void unpin() {
     grpc::Status status;
     {
       const std::lock_guard lock(mutex_);
-      if (--claim_count_ > 0 || !is_ending_ || is_finished_) return;
+      if (--pin_count_ > 0 || !is_ending_ || is_finished_) return;
       is_finished_ = true;
       if (end_status_code_ != grpc::StatusCode::OK) status = {end_status_code_, end_reason_};
     }
@@ -74,22 +74,22 @@ class IncomingStream : public AcceptedStream {
   // Cancels the gRPC call and ends the stream. Use it instead of end() if the connection may be
   // unable to deliver a final status.
   void cancel(std::string reason) {
-    if (!claim()) return;
+    if (!try_pin()) return;
     context().TryCancel();
     end(std::move(reason), grpc::StatusCode::CANCELLED);
-    release_claim();
+    unpin();
   }
 
-  const std::shared_ptr<Core> core_;
+  const std::shared_ptr<NetworkCore> core_;
   const std::string remote_addr_;
   grpc::ByteBuffer read_buffer_;   // buffer of the read in progress
   grpc::ByteBuffer write_buffer_;  // buffer of the write in progress
 
   std::mutex mutex_;  // guards the members below, and those of derived classes that say so
   // The number of operations that are using the stream. gRPC's Finish is deferred until it is 0.
-  int claim_count_ = 0;
+  int pin_count_ = 0;
   bool is_writing_ = false;
-  // Whether the stream was asked to end. It finishes once `claim_count_` drops to 0.
+  // Whether the stream was asked to end. It finishes once `pin_count_` drops to 0.
   bool is_ending_ = false;
   // Whether gRPC's Finish has been called, or is about to be.
   bool is_finished_ = false;

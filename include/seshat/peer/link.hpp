@@ -5,8 +5,8 @@
 // PeerOptions and PeerEvents are the channel's interface to its owner. PeerLink has the state of
 // one peer that this node dials: a send queue, the schedule of dialing, and counters.
 //
-//   waiting ── dial_due() ──> dialing ── up() ──> up ── down() ──┐
-//      ^                         └────── failed(), refused() ────┤
+//   waiting ── is_dial_due() ──> dialing ── up() ──> up ── on_disconnected() ──┐
+//      ^                         └────── on_dial_failed(), on_handshake_refused() ────┤
 //      └─────────────────────────────────────────────────────────┘
 //
 // Queue:    bounded, and empty while the peer is down, so that nothing stale is sent after a
@@ -62,14 +62,14 @@ namespace seshat::peer_detail {
 
 // Returns the data of the only entry in `message`, which can be sent in pieces. Returns null unless
 // the message has exactly one entry.
-inline std::shared_ptr<const std::string> body_of(const raft::Message& message) {
+inline std::shared_ptr<const std::string> single_entry_payload(const raft::Message& message) {
   const auto* append = std::get_if<raft::AppendEntries>(&message.body);
   return append != nullptr && append->entries.size() == 1 ? append->entries.front().data : nullptr;
 }
 
 // Puts a reassembled large value into the only message of `frame`. Returns false unless the frame
 // has exactly one message, and that message can carry a value.
-[[nodiscard]] inline bool attach_body(Frame& frame, std::string body) {
+[[nodiscard]] inline bool attach_large_value(Frame& frame, std::string body) {
   const bool alone = frame.messages.size() + frame.forwarded.size() +
                          frame.forwarded_replies.size() + frame.encoded.size() +
                          frame.published.size() ==
@@ -95,37 +95,39 @@ inline std::shared_ptr<const std::string> body_of(const raft::Message& message) 
 class FrameAssembler {
  public:
   explicit FrameAssembler(std::size_t max_body_size_bytes)
-      : max_body_size_bytes_(max_body_size_bytes) {}
+      : max_value_size_bytes_(max_body_size_bytes) {}
 
   // Processes a received frame. Returns an ordinary frame unchanged. For a large value that arrives
   // in pieces, returns nullopt until the last piece, and then the frame that announced the value,
   // with the whole value attached.
-  [[nodiscard]] Result<std::optional<Frame>> take(Frame frame);
+  [[nodiscard]] Result<std::optional<Frame>> add_frame(Frame frame);
 
  private:
-  const std::size_t max_body_size_bytes_;
+  const std::size_t max_value_size_bytes_;
   std::optional<Frame> incomplete_frame_;  // the frame whose body is still incomplete
-  std::string body_;
+  std::string partial_value_;
 };
 
-inline Result<std::optional<Frame>> FrameAssembler::take(Frame frame) {
+inline Result<std::optional<Frame>> FrameAssembler::add_frame(Frame frame) {
   if (frame.body_size_bytes != 0) {
-    const bool fits = !incomplete_frame_ && frame.body_size_bytes <= max_body_size_bytes_;
-    if (!fits || !attach_body(frame, {})) return Error{"a frame with a body that it can't have"};
-    body_.reserve(frame.body_size_bytes);  // reserved pages take no memory until they are filled
+    const bool fits = !incomplete_frame_ && frame.body_size_bytes <= max_value_size_bytes_;
+    if (!fits || !attach_large_value(frame, {}))
+      return Error{"a frame with a body that it can't have"};
+    partial_value_.reserve(
+        frame.body_size_bytes);  // reserved pages take no memory until they are filled
     incomplete_frame_ = std::move(frame);
     return std::optional<Frame>{};
   }
   if (frame.piece.empty()) return std::optional(std::move(frame));
   if (!incomplete_frame_ ||
-      body_.size() + frame.piece.size() > incomplete_frame_->body_size_bytes) {
+      partial_value_.size() + frame.piece.size() > incomplete_frame_->body_size_bytes) {
     return Error{"a piece that belongs to no frame"};
   }
-  body_ += frame.piece;
-  if (body_.size() < incomplete_frame_->body_size_bytes) return std::optional<Frame>{};
+  partial_value_ += frame.piece;
+  if (partial_value_.size() < incomplete_frame_->body_size_bytes) return std::optional<Frame>{};
   std::optional<Frame> complete = std::exchange(incomplete_frame_, std::nullopt);
   complete->body_size_bytes = 0;
-  static_cast<void>(attach_body(*complete, std::exchange(body_, {})));
+  static_cast<void>(attach_large_value(*complete, std::exchange(partial_value_, {})));
   return complete;
 }
 
@@ -174,7 +176,7 @@ struct PeerQueueLimits {
 
 // Statistics about the connection and the send queue to one peer.
 struct PeerStats {
-  bool up = false;                    // the stream from this node to the peer is up
+  bool is_up = false;                 // the stream from this node to the peer is up
   std::size_t queued_messages = 0;    // Raft messages that are waiting now
   std::size_t queued_size_bytes = 0;  // size of the waiting messages that have entries
   // The counters below are totals since the link was created.
@@ -185,7 +187,7 @@ struct PeerStats {
 struct PeerOptions {
   NodeId self;
   std::string listen_addr;                   // host:port
-  std::map<NodeId, std::string> dial;        // the peers to dial at first, and their addresses
+  std::map<NodeId, std::string> peer_addrs;  // the peers to dial at first, and their addresses
   std::uint64_t rpc_timeout_ms = 5000;       // time limit of a handshake
   std::uint64_t liveness_timeout_ms = 3000;  // silence after which a stream is broken
   PeerQueueLimits limits;                    // limits of each peer's send queue
@@ -232,11 +234,11 @@ class PeerEvents {
   // sender (message.from) and term. It must call `answer` once, on any thread, within
   // rpc_timeout_ms. If the connection breaks, the sender makes a new offer; answer with the same
   // SnapshotWriter to resume. Only one stream uses a writer at a time. The transfer ends with
-  // on_snapshot_received(), on_snapshot_broken() or on_snapshot_failed(). None of them is called if
+  // on_snapshot_received(), on_snapshot_interrupted() or on_snapshot_write_failed(). None of them is called if
   // a newer stream takes over the writer, if the stream ends before the answer, or if the network
   // shuts down.
   virtual void on_snapshot_offer(SnapshotOffer offer,
-                                 std::function<void(SnapshotAnswer)> answer) = 0;
+                                 std::function<void(SnapshotOfferDecision)> answer) = 0;
   // Called when all rows of a snapshot have arrived and the writer's finish() has succeeded. The
   // network no longer uses the writer. Call `done` to report whether the snapshot was installed or
   // refused; the sender waits without a time limit.
@@ -244,12 +246,12 @@ class PeerEvents {
                                     std::function<void(SnapshotReply)> done) = 0;
   // Called when a snapshot's stream ends before the snapshot is complete. No thread is using the
   // writer. The sender usually reconnects.
-  virtual void on_snapshot_broken(GroupId group, std::shared_ptr<SnapshotWriter> writer,
-                                  std::string reason) = 0;
+  virtual void on_snapshot_interrupted(GroupId group, std::shared_ptr<SnapshotWriter> writer,
+                                       std::string reason) = 0;
   // Called when `writer` has failed to store a snapshot. The sender gets a refusal. The handler
   // must not use the writer again, except to destroy it.
-  virtual void on_snapshot_failed(GroupId group, std::shared_ptr<SnapshotWriter> writer,
-                                  std::string reason) = 0;
+  virtual void on_snapshot_write_failed(GroupId group, std::shared_ptr<SnapshotWriter> writer,
+                                        std::string reason) = 0;
 
  protected:
   ~PeerEvents() = default;
@@ -266,12 +268,12 @@ class PeerLink {
   PeerLink(PeerQueueLimits limits, std::uint64_t seed) : limits_(limits), random_(seed) {}
 
   // ---- the queue
-  enum class PushResult : std::uint8_t { kQueued, kLost, kTooLarge };
+  enum class PushResult : std::uint8_t { kQueued, kDropped, kTooLarge };
   // Queues a Raft message. Drops it if it is too large, the queue is full or the stream is down.
   PushResult push(PeerMessage message);
   // Queues a forwarded request or reply. If that fails, the caller must inform the waiting client.
   PushResult push(Forwarded forwarded) {
-    if (lanes_[0].items.size() >= limits_.max_forwarded) return PushResult::kLost;
+    if (lanes_[0].items.size() >= limits_.max_forwarded) return PushResult::kDropped;
     return std::visit(
         [this](auto& item) {
           return push(lanes_[0], limits_.max_forwarded_size_bytes, std::move(item));
@@ -290,17 +292,17 @@ class PeerLink {
     const bool is_full = lanes_.back().items.size() >= limits_.max_published;
     const PushResult pushed =
         push(lanes_.back(), is_full ? 0 : limits_.max_published_size_bytes, std::move(published));
-    if (stats_.up && pushed != PushResult::kQueued) ++stats_.dropped_published;
+    if (stats_.is_up && pushed != PushResult::kQueued) ++stats_.dropped_published;
     return pushed;
   }
   // Returns the next frame to send, or nullopt if there is nothing to send. The frame includes this
   // node's status if one is due. Sets `size_bytes` to an estimate of the frame's size.
-  [[nodiscard]] std::optional<Frame> take(std::size_t& size_bytes);
+  [[nodiscard]] std::optional<Frame> take_next_frame(std::size_t& size_bytes);
   // Sets the node status that the next frame and all later keepalives carry. A frame with a status
   // also tells the peer whether this node has received anything from it since the previous status.
   void set_status(const NodeStatus& status) {
     status_ = status;
-    ++status_number_;
+    ++status_sequence_;
     is_status_due_ = true;
   }
   void request_keepalive() { is_status_due_ = true; }
@@ -308,86 +310,88 @@ class PeerLink {
   // if the event loop may be too busy to send heartbeats. Raft tolerates the duplicates.
   void repeat_heartbeats(std::uint64_t now_ms);
   // Stops repeating the heartbeat of `group`. Call it when this node no longer leads the group.
-  void forget_heartbeat(GroupId group) {
-    heartbeats_.erase(group);
-    std::erase_if(urgent_copies_, [group](const PeerMessage& each) { return each.group == group; });
+  void stop_repeating_heartbeat(GroupId group) {
+    last_heartbeats_.erase(group);
+    std::erase_if(urgent_duplicates_,
+                  [group](const PeerMessage& each) { return each.group == group; });
   }
 
   // ---- flow control, and duplicates for the heartbeat connection
   // Enables flow control, and the duplication of urgent messages on the heartbeat connection. Call
   // it after up(), unless the peer runs release 1.0, which supports neither.
-  void enable_send_window() { window_.emplace(limits_.min_window_bytes); }
+  void enable_send_window() { send_window_.emplace(limits_.min_window_bytes); }
   // Records that the peer has acknowledged `total_bytes` (Frame::delivered_bytes). That frees room
   // in the send window, so take() may return another frame.
-  void delivered(std::uint64_t total_bytes, std::uint64_t now_ms) {
-    if (window_) window_->delivered(total_bytes, now_ms);
+  void on_bytes_acked(std::uint64_t total_bytes, std::uint64_t now_ms) {
+    if (send_window_) send_window_->on_bytes_acked(total_bytes, now_ms);
   }
   // Returns how long sent bytes have been waiting without any acknowledgement from the peer.
   [[nodiscard]] std::uint64_t stalled_ms(std::uint64_t now_ms) const {
-    return window_ ? window_->stalled_ms(now_ms) : 0;
+    return send_window_ ? send_window_->stalled_ms(now_ms) : 0;
   }
-  // Updates the send window and is_busy(). Call it at least once a second.
+  // Updates the send window and carries_bulk_data(). Call it at least once a second.
   void tick(std::uint64_t now_ms);
   // Returns whether the stream has recently carried bulk data, which may delay heartbeats and
   // votes.
-  [[nodiscard]] bool is_busy() const { return is_busy_; }
+  [[nodiscard]] bool carries_bulk_data() const { return carries_bulk_data_; }
   // Returns whether the stream is busy, and heartbeats, votes or a new status wait to be duplicated
   // on the separate heartbeat connection.
-  [[nodiscard]] bool has_urgent_copies() const {
-    return is_busy_ && (!urgent_copies_.empty() || copied_status_number_ != status_number_);
+  [[nodiscard]] bool has_urgent_duplicates() const {
+    return carries_bulk_data_ &&
+           (!urgent_duplicates_.empty() || duplicated_status_sequence_ != status_sequence_);
   }
   // Returns a frame for the heartbeat connection. It has a duplicate of the newest urgent message
   // (heartbeat, vote or reply) of each group and type, and the node's status if that has changed.
-  // Returns nullopt if there is nothing to send, or within kCopyIntervalMs of the previous frame.
-  [[nodiscard]] std::optional<Frame> take_urgent_copies(std::uint64_t now_ms);
+  // Returns nullopt if there is nothing to send, or within kMinDuplicateIntervalMs of the previous frame.
+  [[nodiscard]] std::optional<Frame> take_urgent_duplicates(std::uint64_t now_ms);
 
   // ---- the dialing schedule
   // Returns whether it is time for the next connection attempt.
-  [[nodiscard]] bool dial_due(std::uint64_t now_ms) const { return now_ms >= next_dial_at_ms_; }
-  void dial_at_once() { next_dial_at_ms_ = 0; }
+  [[nodiscard]] bool is_dial_due(std::uint64_t now_ms) const { return now_ms >= next_dial_at_ms_; }
+  void clear_dial_delay() { next_dial_at_ms_ = 0; }
   // Records the time of a connection attempt.
-  void dialed(std::uint64_t now_ms) { last_dial_at_ms_ = now_ms; }
+  void on_dial_started(std::uint64_t now_ms) { last_dial_at_ms_ = now_ms; }
   // Marks the stream as established. `protocol_version` is the highest that the peer supports.
-  void up(std::uint64_t now_ms, std::uint32_t protocol_version = kProtocolVersion);
+  void on_connected(std::uint64_t now_ms, std::uint32_t protocol_version = kMaxProtocolVersion);
   // Marks the stream as down, drops all queued messages, and schedules the next dial.
-  void down(std::uint64_t now_ms);
+  void on_disconnected(std::uint64_t now_ms);
   // Delays the next dial by kMaxDialDelayMs. Call it after a refusal or a deliberate disconnect.
   void delay_next_dial(std::uint64_t now_ms) { next_dial_at_ms_ = now_ms + kMaxDialDelayMs; }
   // Records a failed dial, schedules the next one, and returns whether to log the failure. The
   // delay counts from the start of the failed attempt, so a slow failure is retried at once. An
   // outage is logged once, and only after `grace_period_ms`, because the peer may still be
   // starting.
-  [[nodiscard]] bool failed(std::uint64_t now_ms, std::uint64_t grace_period_ms) {
+  [[nodiscard]] bool on_dial_failed(std::uint64_t now_ms, std::uint64_t grace_period_ms) {
     next_dial_at_ms_ = last_dial_at_ms_ + next_dial_delay_ms();
-    ++failed_attempts_;
+    ++failed_dial_count_;
     if (now_ms < disconnected_at_ms_ + grace_period_ms) return false;
     return !std::exchange(is_outage_logged_, true);
   }
   // Records that the peer refused the stream. Returns true if the reason has changed, so that it
   // should be logged.
-  [[nodiscard]] bool refused(std::uint64_t now_ms, const std::string& reason) {
+  [[nodiscard]] bool on_handshake_refused(std::uint64_t now_ms, const std::string& reason) {
     delay_next_dial(now_ms);
     return std::exchange(last_logged_refusal_, reason) != reason;
   }
 
   // Records that a frame has arrived from the peer. This node confirms the receipt when it next
   // sends its status to the peer.
-  void note_received() { has_unreported_receipt_ = true; }
+  void on_frame_received() { must_confirm_receipt_ = true; }
   [[nodiscard]] const PeerStats& stats() const { return stats_; }
 
  private:
-  using QueuedAppend = peer_detail::EntryQueue::QueuedAppend;
-  using Item = std::variant<ForwardedRequest, ForwardedReply, Published, EncodedMessage>;
+  using QueuedAppend = peer_detail::AppendEntriesQueue::QueuedAppend;
+  using LaneMessage = std::variant<ForwardedRequest, ForwardedReply, Published, EncodedMessage>;
   // A send queue for non-Raft messages. The first lane holds forwarded requests and replies, and
   // the last holds Pub/Sub messages. Each MessageKind has its own lane in between.
   struct Lane {
-    std::deque<std::pair<Item, std::size_t>> items;  // each message with its size in bytes
+    std::deque<std::pair<LaneMessage, std::size_t>> items;  // each message with its size in bytes
     std::size_t size_bytes = 0;
   };
   // The number of send queues (lanes) for messages other than Raft's.
-  static constexpr std::size_t kLanes = 9;
+  static constexpr std::size_t kLaneCount = 9;
   static constexpr std::size_t kEntriesLane =
-      kLanes;  // the lane number that represents entry_queue_
+      kLaneCount;  // the lane number that represents entry_queue_
   struct Heartbeat {
     PeerMessage message;
     std::optional<std::uint64_t> first_seen_at_ms =
@@ -399,18 +403,20 @@ class PeerLink {
   // The link repeats a group's last heartbeat if none was sent for this long.
   static constexpr std::uint64_t kHeartbeatOverdueMs = 100;
   // The minimum time between two frames with duplicates of urgent messages.
-  static constexpr std::uint64_t kCopyIntervalMs = 40;
-  // How long is_busy() stays true after the last bulk data was sent.
-  static constexpr std::uint64_t kBusyDurationMs = 3000;
+  static constexpr std::uint64_t kMinDuplicateIntervalMs = 40;
+  // How long carries_bulk_data() stays true after the last bulk data was sent.
+  static constexpr std::uint64_t kBulkDataCooldownMs = 3000;
   // How long a heartbeat is repeated. A leader whose event loop is busy for longer is deposed.
   static constexpr std::uint64_t kMaxHeartbeatRepeatMs = 5000;
 
   // Returns how many bytes each lane (message queue) may put into one frame.
   [[nodiscard]] std::size_t lane_quota_bytes() const {
-    return std::min(limits_.frame_size_bytes, window_ ? window_->size_bytes() : SIZE_MAX) / 4;
+    return std::min(limits_.frame_size_bytes,
+                    send_window_ ? send_window_->size_bytes() : SIZE_MAX) /
+           4;
   }
   [[nodiscard]] bool is_too_large(std::size_t size_bytes) const {
-    return size_bytes > (protocol_version_ >= kProtocolWithLargeMessages
+    return size_bytes > (protocol_version_ >= kLargeMessageProtocolVersion
                              ? limits_.max_message_size_bytes
                              : limits_.configured_message_size_bytes);
   }
@@ -421,13 +427,13 @@ class PeerLink {
     return 1 + static_cast<std::size_t>(kind) - static_cast<std::size_t>(MessageKind::kFirst);
   }
   // Returns the payload bytes of a queued message.
-  [[nodiscard]] static std::string& value_of(Item& item) {
+  [[nodiscard]] static std::string& payload_of(LaneMessage& item) {
     if (auto* request = std::get_if<ForwardedRequest>(&item)) return request->operation;
     if (auto* reply = std::get_if<ForwardedReply>(&item)) return reply->reply;
     if (auto* published = std::get_if<Published>(&item)) return published->body;
     return std::get<EncodedMessage>(item).bytes;
   }
-  PushResult push(Lane& lane, std::size_t max_size_bytes, Item item);
+  PushResult push(Lane& lane, std::size_t max_size_bytes, LaneMessage item);
   // Moves the first message of the queue `lane` into `frame`.
   static void move_first_to_frame(Lane& lane, Frame& frame);
   // Returns whether the next message in the queue `lane` is so large that it must be sent in
@@ -440,16 +446,17 @@ class PeerLink {
   // false while a large value from the same queue is being sent.
   [[nodiscard]] bool has_small_message(std::size_t lane) const {
     const bool is_empty = lane == kEntriesLane ? entry_queue_.empty() : lanes_[lane].items.empty();
-    return !is_empty && !(body_ && body_lane_ == lane) && !has_large_message(lane);
+    return !is_empty && !(large_value_ && large_value_lane_ == lane) && !has_large_message(lane);
   }
   // Returns whether `message`, if sent now, could overtake log entries that are queued or partly
   // sent.
-  [[nodiscard]] bool overtakes_entries(const PeerMessage& message) const {
-    return (body_ && body_lane_ == kEntriesLane) || entry_queue_.has(message.group);
+  [[nodiscard]] bool would_overtake_entries(const PeerMessage& message) const {
+    return (large_value_ && large_value_lane_ == kEntriesLane) ||
+           entry_queue_.has_message_for(message.group);
   }
   // Returns `heartbeat` with prev_log_index 0, which matches every log. A heartbeat that overtakes
   // entries would otherwise fail the follower's consistency check.
-  [[nodiscard]] static PeerMessage without_log_check(PeerMessage heartbeat) {
+  [[nodiscard]] static PeerMessage without_consistency_check(PeerMessage heartbeat) {
     auto& append = std::get<raft::AppendEntries>(heartbeat.message.body);
     append.prev_log_index = {};
     append.prev_log_term = {};
@@ -464,12 +471,12 @@ class PeerLink {
   // Returns the next frame of a message whose value is sent in pieces. Adds the size of the frame's
   // piece, if any, to `size_bytes`.
   [[nodiscard]] Frame take_large_value_frame(std::size_t& size_bytes) {
-    if (!body_) return begin_large_value();
+    if (!large_value_) return begin_large_value();
     Frame frame;
-    frame.piece = body_->substr(body_sent_bytes_, lane_quota_bytes());
+    frame.piece = large_value_->substr(large_value_sent_bytes_, lane_quota_bytes());
     size_bytes += frame.piece.size();
-    body_sent_bytes_ += frame.piece.size();
-    if (body_sent_bytes_ == body_->size()) body_.reset();
+    large_value_sent_bytes_ += frame.piece.size();
+    if (large_value_sent_bytes_ == large_value_->size()) large_value_.reset();
     return frame;
   }
   // Returns a frame that announces the next large value, which later frames carry in pieces.
@@ -504,45 +511,45 @@ class PeerLink {
   // Returns the delay before the next dial: exponential backoff, minus a jitter of up to a fifth.
   [[nodiscard]] std::uint64_t next_dial_delay_ms() {
     const std::uint64_t doubled_ms = kMinDialDelayMs
-                                     << std::min<std::uint32_t>(failed_attempts_, 10);
+                                     << std::min<std::uint32_t>(failed_dial_count_, 10);
     const std::uint64_t delay_ms = std::min(kMaxDialDelayMs, doubled_ms);
     return delay_ms - delay_ms * (random_() % 200) / 1000;
   }
 
   PeerQueueLimits limits_;
-  std::uint32_t protocol_version_ = kProtocolVersion;  // the peer's version
-  std::deque<PeerMessage> urgent_messages_;            // Raft messages without entries
-  peer_detail::EntryQueue entry_queue_;                // Raft messages with entries
+  std::uint32_t protocol_version_ = kMaxProtocolVersion;  // the peer's version
+  std::deque<PeerMessage> urgent_messages_;               // Raft messages without entries
+  peer_detail::AppendEntriesQueue entry_queue_;           // Raft messages with entries
   // The send queues for non-Raft messages, such as forwarded requests and Pub/Sub messages.
-  std::array<Lane, kLanes> lanes_;
-  std::map<GroupId, Heartbeat> heartbeats_;  // the latest heartbeat of each group
+  std::array<Lane, kLaneCount> lanes_;
+  std::map<GroupId, Heartbeat> last_heartbeats_;  // the latest heartbeat of each group
 
   // The large value that is being sent in pieces, or null. The rest of its message was sent first.
-  std::shared_ptr<const std::string> body_;
-  std::size_t body_sent_bytes_ = 0;
+  std::shared_ptr<const std::string> large_value_;
+  std::size_t large_value_sent_bytes_ = 0;
   // The send queue (lane) from which the large message in `body_` was taken.
-  std::size_t body_lane_ = kEntriesLane;
+  std::size_t large_value_lane_ = kEntriesLane;
   // Whether the next frame carries small messages. They take turns with pieces of large values.
   bool sends_small_messages_next_ = true;
   std::optional<NodeStatus> status_;
   // Whether this node's status, which also serves as a keepalive, is waiting to be sent.
   bool is_status_due_ = false;
   // Whether a frame has arrived from the peer whose receipt this node has not confirmed yet.
-  bool has_unreported_receipt_ = false;
+  bool must_confirm_receipt_ = false;
   // The sequence number of `status_`, the latest status of this node.
-  std::uint64_t status_number_ = 0;
+  std::uint64_t status_sequence_ = 0;
 
-  std::optional<peer_detail::SendWindow> window_;
-  bool is_busy_ = false;
-  bool has_sent_data_ = false;  // bulk data (any non-urgent message) was sent since tick()
-  std::uint64_t last_busy_at_ms_ = 0;
+  std::optional<peer_detail::SendWindow> send_window_;
+  bool carries_bulk_data_ = false;
+  bool has_sent_bulk_data_ = false;  // bulk data (any non-urgent message) was sent since tick()
+  std::uint64_t last_bulk_data_ms_ = 0;
   // Copies of the latest urgent messages (heartbeats, votes and replies), which wait to be sent on
   // the heartbeat connection.
-  std::vector<PeerMessage> urgent_copies_;
+  std::vector<PeerMessage> urgent_duplicates_;
   // The sequence number of the last status that was also sent on the heartbeat connection.
-  std::uint64_t copied_status_number_ = 0;
-  // The earliest time at which urgent_copies_ may be sent again.
-  std::uint64_t next_copies_at_ms_ = 0;
+  std::uint64_t duplicated_status_sequence_ = 0;
+  // The earliest time at which urgent_duplicates_ may be sent again.
+  std::uint64_t next_duplicates_at_ms_ = 0;
 
   PeerStats stats_;
 
@@ -550,9 +557,9 @@ class PeerLink {
   std::uint64_t last_dial_at_ms_ = 0;
   std::uint64_t connected_at_ms_ = 0;
   std::uint64_t disconnected_at_ms_ = 0;
-  std::uint32_t failed_attempts_ = 0;  // failed dials since the last stable connection
-  bool is_outage_logged_ = false;      // the current outage was logged
-  std::string last_logged_refusal_;    // the last refusal that was logged in this outage
+  std::uint32_t failed_dial_count_ = 0;  // failed dials since the last stable connection
+  bool is_outage_logged_ = false;        // the current outage was logged
+  std::string last_logged_refusal_;      // the last refusal that was logged in this outage
   std::mt19937_64 random_;
 };
 
@@ -570,14 +577,14 @@ inline PeerLink::PushResult PeerLink::push(PeerMessage message) {
   const bool full = urgent ? urgent_messages_.size() >= limits_.max_messages
                            : entry_queue_.size() >= limits_.max_messages ||
                                  stats_.queued_size_bytes >= limits_.max_size_bytes;
-  if (!stats_.up || too_large || full) {
+  if (!stats_.is_up || too_large || full) {
     ++stats_.dropped_messages;
-    return too_large ? PushResult::kTooLarge : PushResult::kLost;
+    return too_large ? PushResult::kTooLarge : PushResult::kDropped;
   }
   if (append != nullptr && urgent) {
-    Heartbeat& last = heartbeats_[message.group] = {without_log_check(message)};
+    Heartbeat& last = last_heartbeats_[message.group] = {without_consistency_check(message)};
     duplicate_urgent_message(last.message);
-    urgent_messages_.push_back(overtakes_entries(message) ? last.message : std::move(message));
+    urgent_messages_.push_back(would_overtake_entries(message) ? last.message : std::move(message));
   } else if (urgent) {
     duplicate_urgent_message(message);
     urgent_messages_.push_back(std::move(message));
@@ -589,8 +596,8 @@ inline PeerLink::PushResult PeerLink::push(PeerMessage message) {
 }
 
 inline void PeerLink::repeat_heartbeats(std::uint64_t now_ms) {
-  if (!stats_.up) return;
-  for (auto& [group, heartbeat] : heartbeats_) {
+  if (!stats_.is_up) return;
+  for (auto& [group, heartbeat] : last_heartbeats_) {
     if (!heartbeat.first_seen_at_ms) heartbeat.first_seen_at_ms = heartbeat.sent_at_ms = now_ms;
     const bool overdue = now_ms - heartbeat.sent_at_ms >= kHeartbeatOverdueMs;
     if (!overdue || now_ms - *heartbeat.first_seen_at_ms > kMaxHeartbeatRepeatMs) continue;
@@ -601,12 +608,13 @@ inline void PeerLink::repeat_heartbeats(std::uint64_t now_ms) {
   update_queue_stats();
 }
 
-inline PeerLink::PushResult PeerLink::push(Lane& lane, std::size_t max_size_bytes, Item item) {
+inline PeerLink::PushResult PeerLink::push(Lane& lane, std::size_t max_size_bytes,
+                                           LaneMessage item) {
   const auto* reply = std::get_if<ForwardedReply>(&item);
   const std::size_t size_bytes =
-      value_of(item).size() + 64 * (1 + (reply != nullptr ? reply->steps.size() : 0));
+      payload_of(item).size() + 64 * (1 + (reply != nullptr ? reply->steps.size() : 0));
   if (is_too_large(size_bytes)) return PushResult::kTooLarge;
-  if (!stats_.up || lane.size_bytes >= max_size_bytes) return PushResult::kLost;
+  if (!stats_.is_up || lane.size_bytes >= max_size_bytes) return PushResult::kDropped;
   lane.items.emplace_back(std::move(item), size_bytes);
   lane.size_bytes += size_bytes;
   return PushResult::kQueued;
@@ -616,22 +624,22 @@ inline PeerLink::PushResult PeerLink::push(Lane& lane, std::size_t max_size_byte
 
 inline bool PeerLink::needs_splitting(const QueuedAppend& queued) const {
   if (queued.size_bytes <= lane_quota_bytes()) return false;
-  return peer_detail::body_of(queued.message.message) != nullptr;
+  return peer_detail::single_entry_payload(queued.message.message) != nullptr;
 }
 
-inline std::optional<Frame> PeerLink::take(std::size_t& size_bytes) {
+inline std::optional<Frame> PeerLink::take_next_frame(std::size_t& size_bytes) {
   size_bytes = kFrameOverheadBytes;
-  if (!stats_.up) return std::nullopt;
-  const bool has_room = !window_ || !window_->is_full();
+  if (!stats_.is_up) return std::nullopt;
+  const bool has_room = !send_window_ || !send_window_->is_full();
   if (has_room) entry_queue_.split_front_to_fit(lane_quota_bytes());
   // Find out whether large values and small messages are ready to be sent.
-  bool large = has_room && body_ != nullptr;
+  bool large = has_room && large_value_ != nullptr;
   bool small = false;
   for (std::size_t lane = 0; has_room && lane <= kEntriesLane; ++lane) {
     large = large || has_large_message(lane);
     small = small || has_small_message(lane);
   }
-  if (window_ && (large || small)) is_busy_ = has_sent_data_ = true;
+  if (send_window_ && (large || small)) carries_bulk_data_ = has_sent_bulk_data_ = true;
   small = small || !urgent_messages_.empty() || is_status_due_;
   if (!large && !small) return std::nullopt;
   sends_small_messages_next_ = small && (!large || sends_small_messages_next_);
@@ -639,7 +647,8 @@ inline std::optional<Frame> PeerLink::take(std::size_t& size_bytes) {
       std::exchange(sends_small_messages_next_, !sends_small_messages_next_)
           ? take_small_messages(size_bytes, !has_room)
           : take_large_value_frame(size_bytes);
-  if (window_) frame->sent_bytes = window_->sent(size_bytes, lane_quota_bytes() / 2);
+  if (send_window_)
+    frame->sent_bytes = send_window_->on_bytes_sent(size_bytes, lane_quota_bytes() / 2);
   update_queue_stats();
   return frame;
 }
@@ -649,11 +658,12 @@ inline Frame PeerLink::take_small_messages(std::size_t& size_bytes, bool is_only
   take_urgent_messages(frame, size_bytes);
   if (std::exchange(is_status_due_, false)) {
     frame.status = status_;
-    if (window_) frame.status_number = status_number_;
-    frame.heard = std::exchange(has_unreported_receipt_, false);
+    if (send_window_) frame.status_number = status_sequence_;
+    frame.heard = std::exchange(must_confirm_receipt_, false);
   }
   if (is_only_urgent) return frame;
-  for (std::size_t lane = 0; lane < kLanes; ++lane) size_bytes += take_lane_messages(lane, frame);
+  for (std::size_t lane = 0; lane < kLaneCount; ++lane)
+    size_bytes += take_lane_messages(lane, frame);
   size_bytes += take_entries(frame);
   return frame;
 }
@@ -663,20 +673,20 @@ inline Frame PeerLink::take_small_messages(std::size_t& size_bytes, bool is_only
 inline Frame PeerLink::begin_large_value() {
   Frame frame;
   do {
-    body_lane_ = (body_lane_ + 1) % (kLanes + 1);  // round robin over the lanes
-  } while (!has_large_message(body_lane_));
-  if (body_lane_ != kEntriesLane) {
-    Lane& lane = lanes_[body_lane_];
-    body_ =
-        std::make_shared<const std::string>(std::exchange(value_of(lane.items.front().first), {}));
+    large_value_lane_ = (large_value_lane_ + 1) % (kLaneCount + 1);  // round robin over the lanes
+  } while (!has_large_message(large_value_lane_));
+  if (large_value_lane_ != kEntriesLane) {
+    Lane& lane = lanes_[large_value_lane_];
+    large_value_ = std::make_shared<const std::string>(
+        std::exchange(payload_of(lane.items.front().first), {}));
     move_first_to_frame(lane, frame);
   } else {
     frame.messages.push_back(entry_queue_.pop());
     auto& append = std::get<raft::AppendEntries>(frame.messages.front().message.body);
-    body_ = std::exchange(append.entries.front().data, nullptr);
+    large_value_ = std::exchange(append.entries.front().data, nullptr);
   }
-  body_sent_bytes_ = 0;
-  frame.body_size_bytes = body_->size();
+  large_value_sent_bytes_ = 0;
+  frame.body_size_bytes = large_value_->size();
   return frame;
 }
 
@@ -704,63 +714,65 @@ inline void PeerLink::move_first_to_frame(Lane& lane, Frame& frame) {
 // ---- Copies -------------------------------------------------------------------------------------
 
 inline void PeerLink::tick(std::uint64_t now_ms) {
-  if (!window_) return;
-  window_->tick(now_ms);
-  if (std::exchange(has_sent_data_, false) || window_->awaits_delivery()) last_busy_at_ms_ = now_ms;
-  if (now_ms < last_busy_at_ms_ + kBusyDurationMs) return;
-  is_busy_ = false;
-  urgent_copies_.clear();
+  if (!send_window_) return;
+  send_window_->tick(now_ms);
+  if (std::exchange(has_sent_bulk_data_, false) || send_window_->is_awaiting_ack())
+    last_bulk_data_ms_ = now_ms;
+  if (now_ms < last_bulk_data_ms_ + kBulkDataCooldownMs) return;
+  carries_bulk_data_ = false;
+  urgent_duplicates_.clear();
 }
 
 // Keeps a duplicate of an urgent message for the heartbeat connection, if the main stream is busy.
 // A rejection of AppendEntries is not duplicated, because the leader would resend its entries.
 inline void PeerLink::duplicate_urgent_message(const PeerMessage& message) {
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.message.body);
-  if (!is_busy_ || (reply != nullptr && !reply->success)) return;
-  const auto older = std::ranges::find_if(urgent_copies_, [&](const PeerMessage& each) {
+  if (!carries_bulk_data_ || (reply != nullptr && !reply->success)) return;
+  const auto older = std::ranges::find_if(urgent_duplicates_, [&](const PeerMessage& each) {
     return each.group == message.group && each.message.body.index() == message.message.body.index();
   });
-  if (older == urgent_copies_.end()) return urgent_copies_.push_back(message);
+  if (older == urgent_duplicates_.end()) return urgent_duplicates_.push_back(message);
   *older = message;
 }
 
-inline std::optional<Frame> PeerLink::take_urgent_copies(std::uint64_t now_ms) {
-  if (!has_urgent_copies() || now_ms < next_copies_at_ms_) return std::nullopt;
-  next_copies_at_ms_ = now_ms + kCopyIntervalMs;
+inline std::optional<Frame> PeerLink::take_urgent_duplicates(std::uint64_t now_ms) {
+  if (!has_urgent_duplicates() || now_ms < next_duplicates_at_ms_) return std::nullopt;
+  next_duplicates_at_ms_ = now_ms + kMinDuplicateIntervalMs;
   Frame frame;
-  frame.messages = std::exchange(urgent_copies_, {});
-  if (std::exchange(copied_status_number_, status_number_) == status_number_) return frame;
+  frame.messages = std::exchange(urgent_duplicates_, {});
+  if (std::exchange(duplicated_status_sequence_, status_sequence_) == status_sequence_)
+    return frame;
   frame.status = status_;
-  frame.status_number = status_number_;
+  frame.status_number = status_sequence_;
   return frame;
 }
 
 // ---- The schedule -------------------------------------------------------------------------------
 
-inline void PeerLink::up(std::uint64_t now_ms, std::uint32_t protocol_version) {
+inline void PeerLink::on_connected(std::uint64_t now_ms, std::uint32_t protocol_version) {
   protocol_version_ = protocol_version;
-  stats_.up = true;
+  stats_.is_up = true;
   connected_at_ms_ = now_ms;
   is_outage_logged_ = false;
   last_logged_refusal_.clear();
   is_status_due_ = status_.has_value();
 }
 
-inline void PeerLink::down(std::uint64_t now_ms) {
-  stats_.up = false;
+inline void PeerLink::on_disconnected(std::uint64_t now_ms) {
+  stats_.is_up = false;
   stats_.dropped_messages += urgent_messages_.size() + entry_queue_.size();
   stats_.queued_messages = stats_.queued_size_bytes = 0;
   urgent_messages_.clear();
-  heartbeats_.clear();
+  last_heartbeats_.clear();
   entry_queue_ = {};
-  window_.reset();
-  urgent_copies_.clear();
-  is_busy_ = false;
-  body_.reset();
+  send_window_.reset();
+  urgent_duplicates_.clear();
+  carries_bulk_data_ = false;
+  large_value_.reset();
   lanes_.fill(Lane());
   disconnected_at_ms_ = now_ms;
   // A connection that breaks right after it is up counts as a failure.
-  failed_attempts_ = now_ms - connected_at_ms_ < kMaxDialDelayMs ? failed_attempts_ + 1 : 0;
+  failed_dial_count_ = now_ms - connected_at_ms_ < kMaxDialDelayMs ? failed_dial_count_ + 1 : 0;
   next_dial_at_ms_ = now_ms + next_dial_delay_ms();
 }
 

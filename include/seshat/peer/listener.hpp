@@ -46,29 +46,29 @@ namespace seshat::peer_detail {
 
 // A stream that a peer has opened to this node. Its states:
 //
-//   kAwaitingHello ── Hello ──> kAwaitingOwner ── answer() ──> kAccepted or kRefused
+//   kAwaitingHello ── Hello ──> kAwaitingApproval ── send_hello_reply() ──> kAccepted or kRefused
 //
 // A refused stream ends when its reply is sent. Every stream ends with finish(), then on_done().
 class IncomingPeerStream final : public IncomingStream,
                                  public std::enable_shared_from_this<IncomingPeerStream> {
  public:
-  IncomingPeerStream(std::shared_ptr<Core> core, std::unique_ptr<ServerCall> arrival)
+  IncomingPeerStream(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> arrival)
       : IncomingStream(std::move(core), std::move(arrival)),
         assembler_(core_->options.limits.max_message_size_bytes) {}
 
   void tick();
   // Returns the random id by which the peer's heartbeat connection refers to this stream.
-  [[nodiscard]] std::uint64_t token() const { return token_; }
-  [[nodiscard]] std::string source_ip() const { return host_port_of(remote_addr_).host; }
+  [[nodiscard]] std::uint64_t stream_token() const { return stream_token_; }
+  [[nodiscard]] std::string source_ip() const { return parse_grpc_address(remote_addr_).host; }
   // Delivers copies of urgent Raft messages, which the peer has sent on its separate heartbeat
   // connection. Returns false if this stream has ended.
-  [[nodiscard]] bool receive_urgent_copies(Frame copies) {
+  [[nodiscard]] bool receive_urgent_duplicates(Frame copies) {
     {
       const std::lock_guard lock(mutex_);
       if (state_ != State::kAccepted || is_ending_) return false;
-      copies_received_at_ms_ = core_->now_ms();
+      last_heartbeat_frame_ms_ = core_->now_ms();
     }
-    deliver(std::move(copies));
+    deliver_frame(std::move(copies));
     return true;
   }
   // Returns whether the stream was accepted and is not ending.
@@ -78,40 +78,40 @@ class IncomingPeerStream final : public IncomingStream,
   }
 
  private:
-  enum class State : std::uint8_t { kAwaitingHello, kAwaitingOwner, kAccepted, kRefused };
+  enum class State : std::uint8_t { kAwaitingHello, kAwaitingApproval, kAccepted, kRefused };
 
   void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
   void on_read(bool ok) override {
     if (!ok) return on_cancelled();
-    if (const std::optional<std::string> fault = receive(read_buffer_)) {
-      core_->log_fault("ended a stream from a peer: " + *fault, peer_, remote_addr_);
+    if (const std::optional<std::string> fault = receive_frame(read_buffer_)) {
+      core_->log_peer_fault("ended a stream from a peer: " + *fault, peer_, remote_addr_);
       return end(*fault, grpc::StatusCode::INVALID_ARGUMENT);
     }
-    if (!claim()) return;
+    if (!try_pin()) return;
     start();
-    release_claim();
+    unpin();
   }
   void on_written(bool ok) override;
   void on_done() override;
   // Handles a received frame. Returns an error text if it violates the protocol, or nullopt.
-  [[nodiscard]] std::optional<std::string> receive(const grpc::ByteBuffer& in);
+  [[nodiscard]] std::optional<std::string> receive_frame(const grpc::ByteBuffer& in);
   // Handles the first frame, which must be a handshake. Returns an error text if it is not.
   [[nodiscard]] std::optional<std::string> receive_hello(Frame frame);
   // Passes `frame` to PeerEvents::on_frame(), after removing a stale status and misaddressed
   // messages.
-  void deliver(Frame frame);
+  void deliver_frame(Frame frame);
   // Acknowledges the peer's byte count (Frame::sent_bytes), now or after the current write. Pass 0
   // to send only an acknowledgement that is already pending.
   void acknowledge_bytes(std::uint64_t sent_bytes);
   // Tells this node's outgoing link to the peer that a frame from that peer has arrived.
-  void note_received() {
+  void record_frame_receipt() {
     if (const std::uint64_t version = core_->peers_version; version != peers_version_) {
-      outgoing_peer_ = core_->peer(peer_);
+      outgoing_peer_ = core_->find_peer(peer_);
       peers_version_ = version;
     }
     if (!outgoing_peer_) return;
     const std::lock_guard lock(outgoing_peer_->mutex);
-    outgoing_peer_->link.note_received();
+    outgoing_peer_->link.on_frame_received();
   }
   // Returns whether this node's outgoing stream has recently confirmed to the peer that the peer's
   // frames arrive. If so, this incoming stream need not send a keepalive.
@@ -121,17 +121,17 @@ class IncomingPeerStream final : public IncomingStream,
       const std::lock_guard lock(mutex_);
       from = peer_;
     }
-    const std::shared_ptr<Peer> peer = core_->peer(from);
+    const std::shared_ptr<Peer> peer = core_->find_peer(from);
     const std::shared_ptr<OutgoingPeerStream> ours = peer ? peer->current_stream() : nullptr;
-    return ours && ours->has_confirmed_receipt();
+    return ours && ours->has_recently_acked_peer();
   }
   // Sends the handshake reply, which accepts or refuses the stream.
-  void answer(HelloReply reply);
+  void send_hello_reply(HelloReply reply);
   void register_accepted_stream();
-  // Writes `frame`. The caller must have incremented claim_count_ and set is_writing_; on_written() undoes
+  // Writes `frame`. The caller must have incremented pin_count_ and set is_writing_; on_written() undoes
   // both.
-  void send(const Frame& frame) {
-    write_buffer_ = to_buffer(encoded(frame));
+  void send_frame(const Frame& frame) {
+    write_buffer_ = to_grpc_buffer(encode_message(frame));
     write(write_buffer_);
   }
 
@@ -142,9 +142,9 @@ class IncomingPeerStream final : public IncomingStream,
   std::uint64_t peers_version_ = 0;
   // The sequence number of the peer's newest status report; older reports are dropped. Only read
   // callbacks use it.
-  std::uint64_t status_number_ = 0;
+  std::uint64_t newest_status_sequence_ = 0;
   // The random id by which the peer's heartbeat connection refers to this stream.
-  const std::uint64_t token_ = system_random() | 1;
+  const std::uint64_t stream_token_ = system_random() | 1;
 
   // mutex_ guards the members below.
   State state_ = State::kAwaitingHello;
@@ -152,7 +152,7 @@ class IncomingPeerStream final : public IncomingStream,
   // The random id of the peer's data directory, from the peer's handshake.
   std::uint64_t incarnation_ = 0;
   // When a frame last arrived on the peer's heartbeat connection.
-  std::uint64_t copies_received_at_ms_ = 0;
+  std::uint64_t last_heartbeat_frame_ms_ = 0;
   std::uint64_t pending_ack_bytes_ = 0;  // the Frame::sent_bytes to acknowledge next; 0: none
 };
 
@@ -166,10 +166,10 @@ inline void IncomingPeerStream::tick() {
     const bool accepted = state_ == State::kAccepted;
     if (!accepted && now_ms - began_at_ms_ > core_->options.rpc_timeout_ms) {
       failure_reason = "its handshake took too long";
-    } else if (accepted && now_ms - last_received_at_ms_ > core_->max_stall_ms()) {
+    } else if (accepted && now_ms - last_received_at_ms_ > core_->stream_stall_timeout_ms()) {
       failure_reason = "its heartbeats arrive, but its data does not";
     } else if (accepted &&
-               now_ms - std::max(last_received_at_ms_, copies_received_at_ms_) > liveness_ms) {
+               now_ms - std::max(last_received_at_ms_, last_heartbeat_frame_ms_) > liveness_ms) {
       failure_reason = "it sent nothing within the liveness timeout";
     } else if (is_writing_ && now_ms - last_write_at_ms_ > liveness_ms) {
       failure_reason = "a write did not complete within the liveness timeout";
@@ -179,10 +179,10 @@ inline void IncomingPeerStream::tick() {
     } else {
       last_write_at_ms_ = now_ms;
       is_writing_ = true;
-      ++claim_count_;
+      ++pin_count_;
     }
   }
-  failure_reason != nullptr ? cancel(failure_reason) : send({});
+  failure_reason != nullptr ? cancel(failure_reason) : send_frame({});
 }
 
 // Completes a write and sends any pending acknowledgement. A failed write needs no handling,
@@ -194,7 +194,7 @@ inline void IncomingPeerStream::on_written(bool) {
     if (state_ == State::kRefused) is_ending_ = true;
   }
   acknowledge_bytes(0);
-  release_claim();
+  unpin();
 }
 
 inline void IncomingPeerStream::acknowledge_bytes(std::uint64_t sent_bytes) {
@@ -206,12 +206,12 @@ inline void IncomingPeerStream::acknowledge_bytes(std::uint64_t sent_bytes) {
     frame.delivered_bytes = std::exchange(pending_ack_bytes_, 0);
     last_write_at_ms_ = core_->now_ms();
     is_writing_ = true;
-    ++claim_count_;
+    ++pin_count_;
   }
-  send(frame);
+  send_frame(frame);
 }
 
-inline std::optional<std::string> IncomingPeerStream::receive(const grpc::ByteBuffer& in) {
+inline std::optional<std::string> IncomingPeerStream::receive_frame(const grpc::ByteBuffer& in) {
   State state{};
   {
     const std::lock_guard lock(mutex_);
@@ -220,33 +220,33 @@ inline std::optional<std::string> IncomingPeerStream::receive(const grpc::ByteBu
     // Drop the frame if this stream is ending: a newer stream may have delivered later frames.
     if (is_ending_) return std::nullopt;
   }
-  if (state == State::kAwaitingOwner || state == State::kRefused)
+  if (state == State::kAwaitingApproval || state == State::kRefused)
     return "a frame before it was accepted";
   if (state == State::kAwaitingHello && in.Length() > kMaxHelloSizeBytes)
     return "a frame before Hello";
-  Result<Frame> frame = to_frame(in);
+  Result<Frame> frame = frame_from_buffer(in);
   if (!frame) return frame.error().text;
   if (state == State::kAwaitingHello) return receive_hello(std::move(*frame));
   if (frame->hello || frame->hello_reply) return "a second handshake";
-  note_received();
+  record_frame_receipt();
   if (frame->heard && outgoing_peer_) {
     if (const std::shared_ptr<OutgoingPeerStream> ours = outgoing_peer_->current_stream())
-      ours->note_receipt_confirmed();
+      ours->on_peer_confirmed_receipt();
   }
   if (frame->sent_bytes != 0) acknowledge_bytes(frame->sent_bytes);
-  Result<std::optional<Frame>> complete = assembler_.take(std::move(*frame));
+  Result<std::optional<Frame>> complete = assembler_.add_frame(std::move(*frame));
   if (!complete) return complete.error().text;
   // A frame with a large value is delivered only when the value's last piece has arrived.
-  if (*complete) deliver(**std::move(complete));
+  if (*complete) deliver_frame(**std::move(complete));
   return std::nullopt;
 }
 
-inline void IncomingPeerStream::deliver(Frame frame) {
-  if (frame.status_number < status_number_) frame.status.reset();
-  status_number_ = std::max(status_number_, frame.status_number);
-  core_->drop_misaddressed(peer_, frame);
+inline void IncomingPeerStream::deliver_frame(Frame frame) {
+  if (frame.status_number < newest_status_sequence_) frame.status.reset();
+  newest_status_sequence_ = std::max(newest_status_sequence_, frame.status_number);
+  core_->drop_misaddressed_messages(peer_, frame);
   if (!has_content(frame)) return;
-  core_->notify_owner([&](PeerEvents& events, const Logger&) {
+  core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
     events.on_frame(peer_, incarnation_, std::move(frame));
   });
 }
@@ -257,38 +257,38 @@ inline std::optional<std::string> IncomingPeerStream::receive_hello(Frame frame)
   if (!only_hello) return "a frame before Hello";
   {
     const std::lock_guard lock(mutex_);
-    state_ = State::kAwaitingOwner;
+    state_ = State::kAwaitingApproval;
     peer_ = frame.hello->node_id;
     incarnation_ = frame.hello->incarnation;
   }
   // Refuse a Hello that is meant for another node: it would replace its sender's existing stream.
   if (const NodeId to = frame.hello->to; to != NodeId{} && to != core_->options.self) {
-    answer({false, "it is meant for node " + std::to_string(to.value), {}});
+    send_hello_reply({false, "it is meant for node " + std::to_string(to.value), {}});
     return std::nullopt;
   }
-  core_->notify_owner([&](PeerEvents& events, const Logger&) {
+  core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
     events.on_hello(std::move(*frame.hello), [weak = weak_from_this()](HelloReply reply) {
-      if (const auto self = weak.lock()) self->answer(std::move(reply));
+      if (const auto self = weak.lock()) self->send_hello_reply(std::move(reply));
     });
   });
   return std::nullopt;
 }
 
-inline void IncomingPeerStream::answer(HelloReply reply) {
+inline void IncomingPeerStream::send_hello_reply(HelloReply reply) {
   {
     const std::lock_guard lock(mutex_);
-    if (state_ != State::kAwaitingOwner || is_ending_) return;
+    if (state_ != State::kAwaitingApproval || is_ending_) return;
     state_ = reply.accepted ? State::kAccepted : State::kRefused;
     last_received_at_ms_ = last_write_at_ms_ = core_->now_ms();
     is_writing_ = true;
-    ++claim_count_;
+    ++pin_count_;
   }
   if (reply.accepted) register_accepted_stream();
   if (reply.self.node_id == NodeId{}) reply.self = core_->current_hello().value_or(Hello{});
   Frame frame;
-  if (reply.accepted) frame.stream_token = token_;
+  if (reply.accepted) frame.stream_token = stream_token_;
   frame.hello_reply = std::move(reply);
-  send(frame);
+  send_frame(frame);
 }
 
 // Makes this stream the peer's current incoming stream, and ends the previous stream. Also dials
@@ -308,11 +308,11 @@ inline void IncomingPeerStream::register_accepted_stream() {
         "its data directory: stop one of them",
         grpc::StatusCode::ABORTED);
   }
-  const std::shared_ptr<Peer> peer = core_->peer(peer_);
+  const std::shared_ptr<Peer> peer = core_->find_peer(peer_);
   if (!peer) return;
   {
     const std::lock_guard lock(peer->mutex);
-    peer->link.dial_at_once();
+    peer->link.clear_dial_delay();
   }
   core_->wake_timer();
 }
@@ -326,24 +326,24 @@ inline void IncomingPeerStream::on_done() {
     if (was_up) core_->accepted_streams.erase(place);
   }
   if (was_up) {
-    core_->notify_owner([&](PeerEvents& events, const Logger& log) {
+    core_->notify_event_handler([&](PeerEvents& events, const Logger& log) {
       log.debug("a stream from a peer ended", {{"peer", peer_}, {"reason", end_reason_}});
       events.on_peer_down(peer_, end_reason_);
     });
   }
-  core_->forget(core_->incoming_streams, this);
+  core_->unregister_stream(core_->incoming_streams, this);
 }
 
 // ---- A peer's heartbeat connection (peer/heartbeats.hpp) ----------------------------------------
 
-class IncomingHeartbeats final : public IncomingStream {
+class IncomingHeartbeatStream final : public IncomingStream {
  public:
-  IncomingHeartbeats(std::shared_ptr<Core> core, std::unique_ptr<ServerCall> arrival)
+  IncomingHeartbeatStream(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> arrival)
       : IncomingStream(std::move(core), std::move(arrival)) {}
 
   void tick() {
     if (core_->now_ms() - began_at_ms_ > core_->options.rpc_timeout_ms &&
-        !find_stream_by_token(token_))
+        !find_stream_by_token(stream_token_))
       cancel("its stream has ended");
   }
 
@@ -352,37 +352,37 @@ class IncomingHeartbeats final : public IncomingStream {
       std::uint64_t token) const {
     const std::lock_guard lock(core_->mutex);
     for (const auto& [peer, stream] : core_->accepted_streams) {
-      if (stream->token() == token) return stream->shared_from_this();
+      if (stream->stream_token() == token) return stream->shared_from_this();
     }
     return nullptr;
   }
   void on_read(bool ok) override {
     if (!ok) return on_cancelled();
-    Result<Frame> frame = to_frame(read_buffer_);
-    if (frame && token_ == 0) token_ = frame->stream_token;
+    Result<Frame> frame = frame_from_buffer(read_buffer_);
+    if (frame && stream_token_ == 0) stream_token_ = frame->stream_token;
     const std::shared_ptr<IncomingPeerStream> stream =
-        frame ? find_stream_by_token(token_) : nullptr;
-    if (!stream || !stream->receive_urgent_copies(*std::move(frame)))
+        frame ? find_stream_by_token(stream_token_) : nullptr;
+    if (!stream || !stream->receive_urgent_duplicates(*std::move(frame)))
       return end("there is no such stream", grpc::StatusCode::NOT_FOUND);
-    if (!claim()) return;
+    if (!try_pin()) return;
     start();
-    release_claim();
+    unpin();
   }
   void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
-  void on_done() override { core_->forget(core_->heartbeat_streams, this); }
+  void on_done() override { core_->unregister_stream(core_->heartbeat_streams, this); }
 
   // The id of the peer stream to which this heartbeat connection belongs; 0 until the first frame.
-  std::atomic<std::uint64_t> token_ = 0;
+  std::atomic<std::uint64_t> stream_token_ = 0;
 };
 
 // ---- The listener -------------------------------------------------------------------------------
 
 // An incoming call that is rejected immediately.
-class RejectedCall final : public AcceptedStream {
+class RejectedCall final : public ServerStreamReactor {
  public:
   RejectedCall(std::shared_ptr<CallbackQueue> callbacks, std::unique_ptr<ServerCall> arrival,
                const grpc::Status& why)
-      : AcceptedStream(std::move(callbacks), std::move(arrival)) {
+      : ServerStreamReactor(std::move(callbacks), std::move(arrival)) {
     finish(why);
   }
 
@@ -393,14 +393,14 @@ class RejectedCall final : public AcceptedStream {
 // The gRPC server that accepts streams and calls from other nodes.
 class Listener final {
  public:
-  explicit Listener(std::shared_ptr<Core> core) : core_(std::move(core)) {}
+  explicit Listener(std::shared_ptr<NetworkCore> core) : core_(std::move(core)) {}
 
   // Starts to listen, and creates Core::callbacks. An error says why the address can't be used.
   [[nodiscard]] Result<void> start();
   // Ends all streams and connections, and returns when no new ones can arrive. Callbacks may still
   // run afterwards, but they use only the shared Core, not this Listener.
   void stop();
-  [[nodiscard]] int port() const { return port_.number(); }
+  [[nodiscard]] int port() const { return port_.port_number(); }
 
  private:
   struct StreamLimit {
@@ -409,19 +409,19 @@ class Listener final {
   };
 
   void build_server();
-  void start_port();
-  // Asks gRPC for the next incoming call. Call CallbackQueue::enter() first; the matching leave()
+  void start_accepting_connections();
+  // Asks gRPC for the next incoming call. Call CallbackQueue::register_call() first; the matching unregister_call()
   // happens when the incoming call ends.
-  void accept() {
+  void accept_next_call() {
     next_call_ = std::make_unique<ServerCall>([this](bool ok) { dispatch_call(ok); });
-    grpc::ServerCompletionQueue* queue = core_->callbacks->queue();
+    grpc::ServerCompletionQueue* queue = core_->callback_queue->completion_queue();
     service_.RequestCall(&next_call_->context, &next_call_->stream, queue, queue,
                          next_call_->arrival_callback.tag());
   }
   void dispatch_call(bool ok);
   // Records that the listener accepts no more gRPC calls, and wakes the threads that wait for this.
-  void end_accepting() {
-    core_->callbacks->leave();
+  void on_accept_loop_ended() {
+    core_->callback_queue->unregister_call();
     const std::lock_guard lock(core_->mutex);
     core_->is_accepting_calls = false;
     core_->state_changed.notify_all();
@@ -431,15 +431,15 @@ class Listener final {
   template <class Stream>
   void start_stream(std::unique_ptr<ServerCall> arrival,
                     std::map<Stream*, std::shared_ptr<Stream>>& kept, StreamLimit limit);
-  void reject(std::unique_ptr<ServerCall> arrival, const grpc::Status& why) {
-    new RejectedCall(core_->callbacks, std::move(arrival), why);  // deletes itself
+  void reject_call(std::unique_ptr<ServerCall> arrival, const grpc::Status& why) {
+    new RejectedCall(core_->callback_queue, std::move(arrival), why);  // deletes itself
   }
   [[nodiscard]] std::size_t accepted_stream_count() const {
     const std::lock_guard lock(core_->mutex);
     return core_->accepted_streams.size();
   }
 
-  const std::shared_ptr<Core> core_;
+  const std::shared_ptr<NetworkCore> core_;
   grpc::AsyncGenericService service_;
   // The slot for the next incoming call. After start(), only the callback thread uses it.
   std::unique_ptr<ServerCall> next_call_;
@@ -464,17 +464,17 @@ inline void initialize_grpc() {
 inline Result<void> Listener::start() {
   if (Result<void> listens = port_.listen(core_->options.listen_addr); !listens) return listens;
   initialize_grpc();
-  collect_grpc_log(core_->options.security);
+  start_grpc_log_capture(core_->options.security);
   build_server();
   if (core_->server == nullptr) {
-    core_->callbacks->close();
-    core_->callbacks->run();
+    core_->callback_queue->close();
+    core_->callback_queue->run();
     return Error{"gRPC gives no reason"};
   }
   core_->is_accepting_calls = true;
-  core_->callbacks->enter();
-  accept();
-  start_port();
+  core_->callback_queue->register_call();
+  accept_next_call();
+  start_accepting_connections();
   return {};
 }
 
@@ -485,20 +485,20 @@ inline void Listener::build_server() {
       grpc::ServerBuilder::experimental_type::ExternalConnectionType::FROM_FD,
       server_credentials(core_->security));
   builder.RegisterAsyncGenericService(&service_);
-  core_->callbacks = std::make_shared<CallbackQueue>(builder.AddCompletionQueue());
+  core_->callback_queue = std::make_shared<CallbackQueue>(builder.AddCompletionQueue());
   // gRPC's keepalive closes dead connections. Streams also have a faster liveness check.
   builder.AddChannelArgument(GRPC_ARG_KEEPALIVE_TIME_MS, kKeepaliveTimeMs);
   builder.AddChannelArgument(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, kKeepaliveTimeoutMs);
   builder.AddChannelArgument(GRPC_ARG_HTTP2_MIN_RECV_PING_INTERVAL_WITHOUT_DATA_MS,
                              kKeepaliveTimeMs / 2);
   builder.AddChannelArgument(GRPC_ARG_SERVER_HANDSHAKE_TIMEOUT_MS, kServerHandshakeTimeoutMs);
-  for (const auto& [name, value] : kStreamArguments) builder.AddChannelArgument(name, value);
+  for (const auto& [name, value] : kCommonChannelArguments) builder.AddChannelArgument(name, value);
   builder.SetMaxReceiveMessageSize(static_cast<int>(
-      std::max(max_frame_size_bytes(options.limits), max_chunk_size_bytes(options.limits))));
+      std::max(max_frame_size_bytes(options.limits), max_snapshot_chunk_bytes(options.limits))));
   core_->server = builder.BuildAndStart();
 }
 
-inline void Listener::start_port() {
+inline void Listener::start_accepting_connections() {
   const auto on_accepted = [this](int listener, int connection) {
     grpc::experimental::ExternalConnectionAcceptor::NewConnectionParameters parameters;
     parameters.listener_fd = listener;
@@ -522,15 +522,15 @@ inline void Listener::stop() {
 
 inline void Listener::dispatch_call(bool ok) {
   std::unique_ptr<ServerCall> arrival = std::move(next_call_);
-  if (!ok) return end_accepting();
-  core_->callbacks->enter();
-  accept();
+  if (!ok) return on_accept_loop_ended();
+  core_->callback_queue->register_call();
+  accept_next_call();
   const grpc::GenericServerContext& context = arrival->context;
-  if (const auto why = why_rejected(context.client_metadata(), *core_->security.get())) {
+  if (const auto why = authentication_error(context.client_metadata(), *core_->security.get())) {
     core_->log_repeated_fault("refused a node: " + *why, context.peer());
-    return reject(std::move(arrival), {grpc::StatusCode::UNAUTHENTICATED, *why});
+    return reject_call(std::move(arrival), {grpc::StatusCode::UNAUTHENTICATED, *why});
   }
-  port_.trust(context.peer());
+  port_.mark_authenticated(context.peer());
   if (context.method() == kStreamMethod) {
     start_stream(
         std::move(arrival), core_->incoming_streams,
@@ -540,13 +540,13 @@ inline void Listener::dispatch_call(bool ok) {
         std::move(arrival), core_->heartbeat_streams,
         {accepted_stream_count() + kMaxPendingHandshakes, "too many connections for heartbeats"});
   } else if (context.method() == kCallMethod) {
-    start_stream(std::move(arrival), core_->calls,
-                 {kMaxCalls, "too many calls are under way there"});
+    start_stream(std::move(arrival), core_->incoming_calls,
+                 {kMaxIncomingCalls, "too many calls are under way there"});
   } else if (context.method() == kSnapshotMethod) {
     start_stream(std::move(arrival), core_->incoming_snapshots,
                  {kMaxIncomingSnapshots, "too many snapshots are being received there"});
   } else {
-    reject(std::move(arrival), {grpc::StatusCode::UNIMPLEMENTED, ""});
+    reject_call(std::move(arrival), {grpc::StatusCode::UNIMPLEMENTED, ""});
   }
 }
 
@@ -557,7 +557,7 @@ void Listener::start_stream(std::unique_ptr<ServerCall> arrival,
   const char* refusal = nullptr;
   {
     const std::lock_guard lock(core_->mutex);
-    if (core_->stopping()) {
+    if (core_->is_stopping()) {
       refusal = "the node is stopping";
     } else if (kept.size() >= limit.max_streams) {
       refusal = limit.error_text;
@@ -567,7 +567,7 @@ void Listener::start_stream(std::unique_ptr<ServerCall> arrival,
       core_->wake_timer_locked();
     }
   }
-  if (!stream) return reject(std::move(arrival), {grpc::StatusCode::UNAVAILABLE, refusal});
+  if (!stream) return reject_call(std::move(arrival), {grpc::StatusCode::UNAVAILABLE, refusal});
   stream->start();
 }
 

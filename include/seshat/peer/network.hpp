@@ -49,8 +49,8 @@ class Network : public Transport, public SnapshotTransport {
   // Queues a forwarded request or reply; flush() sends it. Returns kLost if the stream is down or
   // its queue is full, and kTooLarge if the message exceeds the size limit. Queued messages may be
   // lost when on_peer_down is called. Unlike Raft messages, they are not sent again.
-  virtual PeerLink::PushResult forward(NodeId to, Forwarded forwarded) = 0;
-  // Queues an encoded message, with the same results as forward(). Messages of one kind keep their
+  virtual PeerLink::PushResult send_forwarded(NodeId to, Forwarded forwarded) = 0;
+  // Queues an encoded message, with the same results as send_forwarded(). Messages of one kind keep their
   // order.
   virtual PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) = 0;
   // Sends an encoded message without waiting for flush(). Any thread may call it.
@@ -61,7 +61,7 @@ class Network : public Transport, public SnapshotTransport {
   [[nodiscard]] virtual std::size_t queued_bytes(NodeId to, MessageKind kind) const = 0;
   // Queues a Pub/Sub message for flush() to send. The message is lost if the stream breaks or the
   // queue is full.
-  virtual void publish(NodeId /*to*/, Published&& /*published*/) {}
+  virtual void send_published(NodeId /*to*/, Published&& /*published*/) {}
   // Sets the status that all peers get with the next flush(), with every keepalive, and on every
   // new stream.
   virtual void send_status(NodeStatus status) = 0;
@@ -69,7 +69,7 @@ class Network : public Transport, public SnapshotTransport {
   // during a write are sent when it ends.
   virtual void flush() = 0;
   // Stops repeating the heartbeats of `group`. Call it when this node no longer leads the group.
-  virtual void forget_heartbeats(GroupId group) = 0;
+  virtual void stop_repeating_heartbeats(GroupId group) = 0;
 
   // Ends the streams to and from `peer`; on_peer_down follows for each that was up. The peer may
   // reconnect at any time. This node dials the peer after a second, or as soon as the peer
@@ -89,7 +89,7 @@ class Network : public Transport, public SnapshotTransport {
 // What the network needs to know about the node.
 struct NetworkSettings {
   NodeId self;
-  std::map<NodeId, std::string> dial;      // the peers known so far, and their addresses
+  std::map<NodeId, std::string> peer_addrs;  // the peers known so far, and their addresses
   std::size_t max_operation_size_bytes{};  // size of the largest operation that a message must hold
 };
 
@@ -107,7 +107,7 @@ template <class = void>
 // The arguments of call_nodes(): one request, and the nodes to send it to.
 //
 //   call_nodes({.addrs = {"10.0.0.2:7379"}, .request = request}, security)[0]    reply or error
-struct Calls {
+struct MultiNodeCall {
   std::vector<std::string> addrs;
   CallRequest request;
   std::uint64_t timeout_ms = 3000;
@@ -116,11 +116,12 @@ struct Calls {
 // Sends a request to the peer ports of other nodes, and blocks until all have answered or timed
 // out. Returns one result for each address, in the same order.
 template <class = void>
-[[nodiscard]] std::vector<Result<CallReply>> call_nodes(const Calls& calls,
+[[nodiscard]] std::vector<Result<CallReply>> call_nodes(const MultiNodeCall& calls,
                                                         const PeerSecurity& security);
 
 #ifdef SESHAT_SEPARATE_UNITS  // src/units/network.cpp compiles it
-extern template std::vector<Result<CallReply>> call_nodes<>(const Calls&, const PeerSecurity&);
+extern template std::vector<Result<CallReply>> call_nodes<>(const MultiNodeCall&,
+                                                            const PeerSecurity&);
 #endif
 
 }  // namespace seshat

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/port.hpp - accepts TCP connections on the peer port, and limits their number.
 //
-//   accept ──> unauthenticated ── trust(): a call had the secret ──> trusted, until it ends
+//   accept ──> unauthenticated ── mark_authenticated(): a call had the secret ──> trusted, until it ends
 //                 └── the port is full, or kAuthTimeout have passed ──> disconnected
 //
 // gRPC accepts any number of connections, and can't be told to close one. So this class accepts
@@ -11,7 +11,7 @@
 // Bounds:  `max_connections`, counted until their owner has closed them. A new connection replaces
 //          an unauthenticated one (base/unauthenticated.hpp). If all are trusted, it waits in the
 //          kernel's queue.
-// Threads: one of its own, from start() to stop(). trust(): any.
+// Threads: one of its own, from start() to stop(). mark_authenticated(): any.
 // Needs:   asio, POSIX. Not gRPC.
 #ifndef SESHAT_PEER_PORT_HPP
 #define SESHAT_PEER_PORT_HPP
@@ -54,7 +54,7 @@ class PeerPort {
     // Takes ownership of an accepted, non-blocking socket.
     std::function<void(int listener, int connection)> on_accepted;
     // Called to report a problem. `what` describes it, and `from` is the address involved.
-    std::function<void(std::string_view what, const std::string& from)> report;
+    std::function<void(std::string_view what, const std::string& from)> report_problem;
   };
 
   PeerPort() = default;
@@ -66,17 +66,17 @@ class PeerPort {
   // none of them can be used.
   [[nodiscard]] Result<void> listen(const std::string& addr);
   // Returns the TCP port number.
-  [[nodiscard]] int number() const { return port_number_; }
+  [[nodiscard]] int port_number() const { return port_number_; }
   void start(Options options) {
     options_ = std::move(options);
-    acceptors_.start("peer-port", [this] { return make_room(); });
+    acceptors_.start("peer-port", [this] { return make_room_for_connection(); });
   }
   // Closes the port. Connections stay open.
   void stop() { acceptors_.stop(); }
 
   // Marks the connection from `peer` as authenticated. `peer` is an address in gRPC's format, such
   // as "ipv4:10.0.0.1:34567" or "ipv6:%5B::1%5D:34567".
-  void trust(std::string_view peer);
+  void mark_authenticated(std::string_view peer);
 
  private:
   using Clock = std::chrono::steady_clock;
@@ -93,7 +93,7 @@ class PeerPort {
   // Configures an accepted socket, tracks it as unauthenticated, and passes it to `on_accepted`.
   void adopt_connection(int listener, Acceptors::Socket& socket);
   // Returns whether another connection can be accepted. May close an unauthenticated one first.
-  [[nodiscard]] bool make_room();
+  [[nodiscard]] bool make_room_for_connection();
   // Closes the connections that have not authenticated in time, and sets the timer for the next
   // deadline.
   void close_overdue_connections();
@@ -101,13 +101,13 @@ class PeerPort {
 
   Options options_;
   Acceptors acceptors_;
-  std::optional<asio::steady_timer> timer_;  // fires at the next authentication deadline
+  std::optional<asio::steady_timer> auth_timer_;  // fires at the next authentication deadline
   int port_number_ = 0;
 
   std::mutex mutex_;  // guards everything below
   std::map<UnauthenticatedConnections::Id, Connection> connections_;
   UnauthenticatedConnections unauthenticated_;
-  UnauthenticatedConnections::Id last_id_ = 0;
+  UnauthenticatedConnections::Id last_connection_id_ = 0;
 };
 
 // =================================================================================================
@@ -117,7 +117,7 @@ class PeerPort {
 // ---- Addresses ----------------------------------------------------------------------------------
 
 // Returns `host` without its IPv6 zone ("%eth0"). An IPv4-mapped address becomes plain IPv4.
-[[nodiscard]] inline std::string plain_host(std::string_view host) {
+[[nodiscard]] inline std::string normalize_host(std::string_view host) {
   constexpr std::string_view kIpv4MappedPrefix = "::ffff:";
   if (host.starts_with(kIpv4MappedPrefix)) host.remove_prefix(kIpv4MappedPrefix.size());
   return std::string(host.substr(0, host.find('%')));
@@ -125,13 +125,13 @@ class PeerPort {
 
 // Parses an address in gRPC's format, such as "ipv6:%5B::1%5D:34567". Older versions of gRPC do not
 // escape the brackets.
-[[nodiscard]] inline HostPort host_port_of(std::string_view peer) {
+[[nodiscard]] inline HostPort parse_grpc_address(std::string_view peer) {
   peer.remove_prefix(peer.find(':') + 1);
   const std::size_t colon = peer.rfind(':');
   std::string_view host = peer.substr(0, colon);
   if (host.starts_with("%5B")) host.remove_prefix(3);
   if (host.starts_with('[')) host = host.substr(1, host.size() - 2);
-  return {plain_host(host), parse_number<std::uint16_t>(peer.substr(colon + 1)).value_or(0)};
+  return {normalize_host(host), parse_number<std::uint16_t>(peer.substr(colon + 1)).value_or(0)};
 }
 
 // Returns the inode of `fd`, or 0 if it is not an open socket.
@@ -155,7 +155,7 @@ inline Result<void> PeerPort::listen(const std::string& addr) {
   if (!number && is_wildcard) number = acceptors_.listen_tcp("0.0.0.0", port, adopt_connection);
   if (!number) return number.error();
   port_number_ = *number;
-  timer_.emplace(acceptors_.context());
+  auth_timer_.emplace(acceptors_.io_context());
   return {};
 }
 
@@ -163,7 +163,7 @@ inline Result<void> PeerPort::listen(const std::string& addr) {
 
 inline void PeerPort::adopt_connection(int listener, Acceptors::Socket& socket) {
   asio::error_code error;
-  const asio::ip::tcp::endpoint peer = Acceptors::as_tcp(socket.remote_endpoint(error));
+  const asio::ip::tcp::endpoint peer = Acceptors::to_tcp_endpoint(socket.remote_endpoint(error));
   if (!error) socket.native_non_blocking(true, error);
   if (error) return;  // the peer has disconnected
   socket.set_option(asio::ip::tcp::no_delay(true), error);
@@ -174,9 +174,9 @@ inline void PeerPort::adopt_connection(int listener, Acceptors::Socket& socket) 
 #endif
   {
     const std::lock_guard lock(mutex_);
-    const HostPort from{plain_host(peer.address().to_string()), peer.port()};
-    connections_[++last_id_] = {fd, socket_inode(fd), from, Clock::now() + kAuthTimeout};
-    unauthenticated_.add(last_id_, from.host);
+    const HostPort from{normalize_host(peer.address().to_string()), peer.port()};
+    connections_[++last_connection_id_] = {fd, socket_inode(fd), from, Clock::now() + kAuthTimeout};
+    unauthenticated_.add(last_connection_id_, from.host);
   }
   options_.on_accepted(listener, fd);
   close_overdue_connections();
@@ -185,7 +185,7 @@ inline void PeerPort::adopt_connection(int listener, Acceptors::Socket& socket) 
 // Returns whether another connection can be accepted now. If the port is three quarters full, it
 // closes an unauthenticated connection. Closing early keeps the kernel's accept queue short during
 // a flood.
-inline bool PeerPort::make_room() {
+inline bool PeerPort::make_room_for_connection() {
   const std::size_t limit = options_.max_connections;
   std::unique_lock lock(mutex_);
   if (connections_.size() < limit - limit / 4) return true;
@@ -203,8 +203,8 @@ inline bool PeerPort::make_room() {
   const HostPort from = connections_.at(*oldest).from;
   disconnect(*oldest);
   lock.unlock();
-  options_.report("the peer port is full: closed a connection that has not authenticated",
-                  join_address(from.host, from.port));
+  options_.report_problem("the peer port is full: closed a connection that has not authenticated",
+                          join_address(from.host, from.port));
   return has_room;
 }
 
@@ -214,8 +214,8 @@ inline void PeerPort::close_overdue_connections() {
   for (const auto& [id, connection] : connections_) {
     if (!unauthenticated_.contains(id)) continue;
     if (connection.auth_deadline > now) {
-      timer_->expires_at(connection.auth_deadline);
-      return timer_->async_wait([this](asio::error_code aborted) {
+      auth_timer_->expires_at(connection.auth_deadline);
+      return auth_timer_->async_wait([this](asio::error_code aborted) {
         if (!aborted) close_overdue_connections();
       });
     }
@@ -237,8 +237,8 @@ inline void PeerPort::disconnect(UnauthenticatedConnections::Id id) {
   if (duplicate >= 0) ::close(duplicate);
 }
 
-inline void PeerPort::trust(std::string_view peer) {
-  const HostPort from = host_port_of(peer);
+inline void PeerPort::mark_authenticated(std::string_view peer) {
+  const HostPort from = parse_grpc_address(peer);
   const std::lock_guard lock(mutex_);
   for (const auto& [id, connection] : connections_) {
     if (connection.from == from) unauthenticated_.remove(id);

@@ -14,7 +14,7 @@
 //             one, after all operations have ended and, for an incoming call, after the call has
 //             ended; the object may be destroyed in it.
 // Threads:    callbacks run on the callback thread and must not wait. read, write: any thread, as
-//             long as an operation or a hold() keeps the object alive.
+//             long as an operation or a add_ref() keeps the object alive.
 // Needs:      libgrpc++ (the completion queue API).
 #ifndef SESHAT_PEER_REACTOR_HPP
 #define SESHAT_PEER_REACTOR_HPP
@@ -44,33 +44,33 @@ namespace seshat::peer_detail {
 // ---- The queue and its thread -------------------------------------------------------------------
 
 // The completion callback of a gRPC operation, such as a read. `ok` says whether it succeeded.
-class Callback {
+class CompletionCallback {
  public:
-  explicit Callback(std::function<void(bool ok)> call) : call_(std::move(call)) {}
+  explicit CompletionCallback(std::function<void(bool ok)> call) : call_(std::move(call)) {}
   // Returns the completion queue tag for an operation. gRPC synchronizes the start of an operation
   // with its completion, but ThreadSanitizer can't see that; the atomic counter makes it visible.
   [[nodiscard]] void* tag() {
-    sync_counter_.fetch_add(1, std::memory_order_release);
+    tsan_sync_counter_.fetch_add(1, std::memory_order_release);
     return this;
   }
   void operator()(bool ok) const {
-    static_cast<void>(sync_counter_.load(std::memory_order_acquire));
+    static_cast<void>(tsan_sync_counter_.load(std::memory_order_acquire));
     call_(ok);
   }
 
  private:
   const std::function<void(bool)> call_;
   // Makes gRPC's synchronization visible to ThreadSanitizer; see tag(). The value is unused.
-  std::atomic<std::uint64_t> sync_counter_ = 0;
+  std::atomic<std::uint64_t> tsan_sync_counter_ = 0;
 };
 
 // Wraps a gRPC completion queue, and runs the callback of each operation that completes.
 class CallbackQueue {
  public:
   explicit CallbackQueue(std::unique_ptr<grpc::ServerCompletionQueue> queue)
-      : queue_(std::move(queue)) {}
+      : completion_queue_(std::move(queue)) {}
 
-  [[nodiscard]] grpc::ServerCompletionQueue* queue() { return queue_.get(); }
+  [[nodiscard]] grpc::ServerCompletionQueue* completion_queue() { return completion_queue_.get(); }
   // Runs callbacks as their operations complete, and calls `then` after each. Returns once close()
   // was called and all gRPC calls have ended. This is the main function of the callback thread,
   // which is named "seshat-peers".
@@ -78,29 +78,30 @@ class CallbackQueue {
   // Calls start(), which must start an operation whose callback is `done`. Returns true if the
   // operation completed within that call, as a small write usually does. `done` is then not called,
   // which saves waking the callback thread.
-  [[nodiscard]] bool completes_inline(const Callback& done, const std::function<void()>& start);
+  [[nodiscard]] bool try_complete_inline(const CompletionCallback& done,
+                                         const std::function<void()>& start);
   // Schedules callback(ok) on the callback thread. The gRPC call that owns `callback` must have
-  // called enter(), and not yet leave().
-  void post(Callback& callback, bool ok);
-  // Registers a gRPC call, which keeps the queue open until the matching leave(). Call it before
+  // called register_call(), and not yet unregister_call().
+  void post(CompletionCallback& callback, bool ok);
+  // Registers a gRPC call, which keeps the queue open until the matching unregister_call(). Call it before
   // the gRPC call's first operation. After close(), only a registered call may register another.
-  void enter() { active_calls_.fetch_add(1); }
+  void register_call() { active_calls_.fetch_add(1); }
   // Unregisters a gRPC call. After close(), the last call to leave shuts the queue down.
-  void leave() {
-    if (active_calls_.fetch_sub(1) == 1) queue_->Shutdown();
+  void unregister_call() {
+    if (active_calls_.fetch_sub(1) == 1) completion_queue_->Shutdown();
   }
   // Shuts the queue down as soon as all registered gRPC calls have ended.
-  void close() { leave(); }
+  void close() { unregister_call(); }
 
  private:
   void run_posted_callbacks();
 
-  const std::unique_ptr<grpc::ServerCompletionQueue> queue_;
+  const std::unique_ptr<grpc::ServerCompletionQueue> completion_queue_;
   std::atomic<int> active_calls_ = 1;  // calls in progress, plus one until close()
-  Callback on_alarm_{[this](bool) { run_posted_callbacks(); }};
+  CompletionCallback on_alarm_{[this](bool) { run_posted_callbacks(); }};
 
   std::mutex posted_mutex_;  // guards the members below
-  std::vector<std::pair<Callback*, bool>> posted_callbacks_;
+  std::vector<std::pair<CompletionCallback*, bool>> posted_callbacks_;
   std::optional<grpc::Alarm>
       alarm_;  // wakes the callback thread; set while posted_callbacks_ is not empty
 };
@@ -115,24 +116,25 @@ class Reactor {
   Reactor& operator=(const Reactor&) = delete;
 
  protected:
-  explicit Reactor(std::shared_ptr<CallbackQueue> callbacks) : callbacks_(std::move(callbacks)) {}
+  explicit Reactor(std::shared_ptr<CallbackQueue> callbacks)
+      : callback_queue_(std::move(callbacks)) {}
   virtual ~Reactor() = default;
 
-  // Adds a reference; each operation in progress holds one. The last release() calls on_released().
-  void hold() { references_.fetch_add(1); }
-  void release() {
-    if (references_.fetch_sub(1) != 1) return;
-    const std::shared_ptr<CallbackQueue> callbacks = callbacks_;
-    on_released();  // this object may be destroyed now
-    callbacks->leave();
+  // Adds a reference; each operation in progress holds one. The last release_ref() calls on_last_ref_released().
+  void add_ref() { ref_count_.fetch_add(1); }
+  void release_ref() {
+    if (ref_count_.fetch_sub(1) != 1) return;
+    const std::shared_ptr<CallbackQueue> callbacks = callback_queue_;
+    on_last_ref_released();  // this object may be destroyed now
+    callbacks->unregister_call();
   }
   // Called when the last reference is released. It may destroy this object.
-  virtual void on_released() = 0;
+  virtual void on_last_ref_released() = 0;
 
-  const std::shared_ptr<CallbackQueue> callbacks_;
+  const std::shared_ptr<CallbackQueue> callback_queue_;
 
  private:
-  std::atomic<int> references_ = 0;
+  std::atomic<int> ref_count_ = 0;
 };
 
 // The common base of the client end and the server end of a gRPC stream.
@@ -143,19 +145,21 @@ class StreamReactor : public Reactor {
   virtual void on_read(bool /*ok*/) {}
   virtual void on_written(bool /*ok*/) {}
 
-  Callback read_callback_{[this](bool ok) { complete_operation(&StreamReactor::on_read, ok); }};
-  Callback write_callback_{[this](bool ok) { complete_operation(&StreamReactor::on_written, ok); }};
+  CompletionCallback read_callback_{
+      [this](bool ok) { complete_operation(&StreamReactor::on_read, ok); }};
+  CompletionCallback write_callback_{
+      [this](bool ok) { complete_operation(&StreamReactor::on_written, ok); }};
 
  private:
   // Calls the handler `react` of a finished gRPC operation, and releases the operation's reference.
   void complete_operation(void (StreamReactor::*react)(bool), bool ok) {
     (this->*react)(ok);
-    release();
+    release_ref();
   }
 };
 
 // A stream that this node starts.
-class DialedStream : public StreamReactor {
+class ClientStreamReactor : public StreamReactor {
  protected:
   using StreamReactor::StreamReactor;
 
@@ -163,52 +167,53 @@ class DialedStream : public StreamReactor {
 
   // Opens the stream, writes `out`, and starts to read into `in`. Call it once, before any other
   // operation.
-  void begin(const std::shared_ptr<grpc::Channel>& channel, const std::string& method,
-             const grpc::ByteBuffer& out, grpc::ByteBuffer& in);
+  void open_stream(const std::shared_ptr<grpc::Channel>& channel, const std::string& method,
+                   const grpc::ByteBuffer& out, grpc::ByteBuffer& in);
   void read(grpc::ByteBuffer& in) {
-    hold();
-    const std::lock_guard lock(metadata_mutex_);
+    add_ref();
+    const std::lock_guard lock(read_order_mutex_);
     call_->Read(&in, read_callback_.tag());
   }
   void write(const grpc::ByteBuffer& out) {
-    hold();
+    add_ref();
     call_->Write(out, write_callback_.tag());
   }
 
   // Writes `out`, and returns true if the write has already completed; on_written() is then not
-  // called. The caller must hold() the object. A large write always completes on the callback
+  // called. The caller must add_ref() the object. A large write always completes on the callback
   // thread, so that a long series of large writes does not occupy the caller.
   [[nodiscard]] bool try_write_inline(const grpc::ByteBuffer& out) {
-    constexpr std::size_t kLargeBytes = 128 << 10;
-    if (out.Length() > kLargeBytes) {
+    constexpr std::size_t kMaxInlineWriteBytes = 128 << 10;
+    if (out.Length() > kMaxInlineWriteBytes) {
       write(out);
       return false;
     }
-    if (!callbacks_->completes_inline(write_callback_, [this, &out] { write(out); })) return false;
-    release();
+    if (!callback_queue_->try_complete_inline(write_callback_, [this, &out] { write(out); }))
+      return false;
+    release_ref();
     return true;
   }
   // Schedules on_written() for a write that try_write_inline() has reported as complete.
   void post_write_completion() {
-    hold();
-    callbacks_->post(write_callback_, true);
+    add_ref();
+    callback_queue_->post(write_callback_, true);
   }
 
   grpc::ClientContext context_;
 
  private:
-  void on_released() override { on_done(status_); }
+  void on_last_ref_released() override { on_done(status_); }
 
   // A mutex that shows ThreadSanitizer the order of consecutive reads. Callback::tag() does not
   // suffice, because gRPC's first Read sets a flag in context_ after tag() has returned.
-  std::mutex metadata_mutex_;
+  std::mutex read_order_mutex_;
   std::unique_ptr<grpc::GenericClientAsyncReaderWriter> call_;
   grpc::Status status_;
-  Callback finish_callback_{[this](bool) { release(); }};
+  CompletionCallback finish_callback_{[this](bool) { release_ref(); }};
 };
 
 // A unary call that this node makes.
-class DialedCall : public Reactor {
+class ClientUnaryReactor : public Reactor {
  protected:
   using Reactor::Reactor;
 
@@ -221,14 +226,14 @@ class DialedCall : public Reactor {
   grpc::ByteBuffer reply_buffer_;  // the reply; valid in on_done() if the status is OK
 
  private:
-  void on_released() override { on_done(status_); }
+  void on_last_ref_released() override { on_done(status_); }
 
   std::unique_ptr<grpc::ClientAsyncResponseReader<grpc::ByteBuffer>> call_;
   grpc::Status status_;
-  Callback finish_callback_{[this](bool) { release(); }};
+  CompletionCallback finish_callback_{[this](bool) { release_ref(); }};
 };
 
-class AcceptedStream;
+class ServerStreamReactor;
 
 // The gRPC state of an incoming call. It is allocated before the call arrives.
 struct ServerCall {
@@ -239,9 +244,9 @@ struct ServerCall {
 
   grpc::GenericServerContext context;
   grpc::GenericServerAsyncReaderWriter stream{&context};
-  AcceptedStream* reactor = nullptr;  // the call's handler; set before the call can end
-  Callback arrival_callback;
-  Callback end_callback{[this](bool) { on_ended(); }};
+  ServerStreamReactor* reactor = nullptr;  // the call's handler; set before the call can end
+  CompletionCallback arrival_callback;
+  CompletionCallback end_callback{[this](bool) { on_ended(); }};
 
  private:
   // Tells the reactor that the gRPC call has ended.
@@ -249,21 +254,22 @@ struct ServerCall {
 };
 
 // The server end of a gRPC stream. The Listener has already registered the call with
-// CallbackQueue::enter().
-class AcceptedStream : public StreamReactor {
+// CallbackQueue::register_call().
+class ServerStreamReactor : public StreamReactor {
  protected:
-  AcceptedStream(std::shared_ptr<CallbackQueue> callbacks, std::unique_ptr<ServerCall> arrival);
+  ServerStreamReactor(std::shared_ptr<CallbackQueue> callbacks,
+                      std::unique_ptr<ServerCall> arrival);
 
   // Called when the other end is gone or has canceled the call.
   virtual void on_cancelled() {}
   virtual void on_done() = 0;
 
   void read(grpc::ByteBuffer& in) {
-    hold();
+    add_ref();
     server_call_->stream.Read(&in, read_callback_.tag());
   }
   void write(const grpc::ByteBuffer& out) {
-    hold();
+    add_ref();
     server_call_->stream.Write(out, write_callback_.tag());
   }
   // Ends the call with `status`. Call it once, while no write is in progress. No read or write may
@@ -280,14 +286,14 @@ class AcceptedStream : public StreamReactor {
  private:
   friend ServerCall;
   // Handles the end of the gRPC call. Calls on_cancelled() if the call was cancelled.
-  void call_ended() {
+  void on_call_ended() {
     if (server_call_->context.IsCancelled()) on_cancelled();
-    release();
+    release_ref();
   }
-  void on_released() override { on_done(); }
+  void on_last_ref_released() override { on_done(); }
 
   const std::unique_ptr<ServerCall> server_call_;
-  Callback finish_callback_{[this](bool) { release(); }};
+  CompletionCallback finish_callback_{[this](bool) { release_ref(); }};
 };
 
 // =================================================================================================
@@ -297,37 +303,37 @@ class AcceptedStream : public StreamReactor {
 inline void CallbackQueue::run(const std::function<void()>& then) {
   void* tag = nullptr;
   bool ok = false;
-  while (queue_->Next(&tag, &ok)) {
-    (*static_cast<Callback*>(tag))(ok);
+  while (completion_queue_->Next(&tag, &ok)) {
+    (*static_cast<CompletionCallback*>(tag))(ok);
     then();
   }
 }
 
 // Starts an operation and returns whether it completed on this thread. It works like
 // grpc::CompletionQueue::DoThenAsyncNext(), but never takes the events of other threads.
-inline bool CallbackQueue::completes_inline(const Callback& done,
-                                            const std::function<void()>& start) {
-  grpc_completion_queue_thread_local_cache_init(queue_->cq());
+inline bool CallbackQueue::try_complete_inline(const CompletionCallback& done,
+                                               const std::function<void()>& start) {
+  grpc_completion_queue_thread_local_cache_init(completion_queue_->cq());
   start();
   void* tag = nullptr;
   int result = 0;
-  if (grpc_completion_queue_thread_local_cache_flush(queue_->cq(), &tag, &result) == 0)
+  if (grpc_completion_queue_thread_local_cache_flush(completion_queue_->cq(), &tag, &result) == 0)
     return false;
   bool ok = result != 0;
   if (!static_cast<grpc::internal::CompletionQueueTag*>(tag)->FinalizeResult(&tag, &ok))
     return false;
   if (tag == &done) return true;
   // gRPC has completed a different operation on this thread. Pass it to the callback thread.
-  post(*static_cast<Callback*>(tag), ok);
+  post(*static_cast<CompletionCallback*>(tag), ok);
   return false;
 }
 
-inline void CallbackQueue::post(Callback& callback, bool ok) {
+inline void CallbackQueue::post(CompletionCallback& callback, bool ok) {
   const std::lock_guard lock(posted_mutex_);
   static_cast<void>(callback.tag());
   posted_callbacks_.emplace_back(&callback, ok);
   if (alarm_) return;
-  alarm_.emplace().Set(queue_.get(), gpr_time_0(GPR_CLOCK_MONOTONIC), on_alarm_.tag());
+  alarm_.emplace().Set(completion_queue_.get(), gpr_time_0(GPR_CLOCK_MONOTONIC), on_alarm_.tag());
 }
 
 inline void CallbackQueue::run_posted_callbacks() {
@@ -340,13 +346,14 @@ inline void CallbackQueue::run_posted_callbacks() {
 
 // ---- Outgoing calls -----------------------------------------------------------------------------
 
-inline void DialedStream::begin(const std::shared_ptr<grpc::Channel>& channel,
-                                const std::string& method, const grpc::ByteBuffer& out,
-                                grpc::ByteBuffer& in) {
-  callbacks_->enter();
-  hold();  // keeps this object alive until gRPC's Finish completes
+inline void ClientStreamReactor::open_stream(const std::shared_ptr<grpc::Channel>& channel,
+                                             const std::string& method, const grpc::ByteBuffer& out,
+                                             grpc::ByteBuffer& in) {
+  callback_queue_->register_call();
+  add_ref();  // keeps this object alive until gRPC's Finish completes
   context_.set_initial_metadata_corked(true);
-  call_ = grpc::GenericStub(channel).PrepareCall(&context_, method, callbacks_->queue());
+  call_ = grpc::GenericStub(channel).PrepareCall(&context_, method,
+                                                 callback_queue_->completion_queue());
   call_->StartCall(nullptr);  // the metadata is sent with the first write
   write(out);
   read(in);
@@ -354,27 +361,28 @@ inline void DialedStream::begin(const std::shared_ptr<grpc::Channel>& channel,
   call_->Finish(&status_, finish_callback_.tag());
 }
 
-inline void DialedCall::send_request(const std::shared_ptr<grpc::Channel>& channel,
-                                     const std::string& method, const grpc::ByteBuffer& request) {
-  callbacks_->enter();
-  hold();  // keeps this object alive until gRPC's Finish completes
-  call_ =
-      grpc::GenericStub(channel).PrepareUnaryCall(&context_, method, request, callbacks_->queue());
+inline void ClientUnaryReactor::send_request(const std::shared_ptr<grpc::Channel>& channel,
+                                             const std::string& method,
+                                             const grpc::ByteBuffer& request) {
+  callback_queue_->register_call();
+  add_ref();  // keeps this object alive until gRPC's Finish completes
+  call_ = grpc::GenericStub(channel).PrepareUnaryCall(&context_, method, request,
+                                                      callback_queue_->completion_queue());
   call_->StartCall();
   call_->Finish(&reply_buffer_, &status_, finish_callback_.tag());
 }
 
 // ---- Incoming calls -----------------------------------------------------------------------------
 
-inline AcceptedStream::AcceptedStream(std::shared_ptr<CallbackQueue> callbacks,
-                                      std::unique_ptr<ServerCall> arrival)
+inline ServerStreamReactor::ServerStreamReactor(std::shared_ptr<CallbackQueue> callbacks,
+                                                std::unique_ptr<ServerCall> arrival)
     : StreamReactor(std::move(callbacks)), server_call_(std::move(arrival)) {
   server_call_->reactor = this;
-  hold();  // keeps this object alive until the call has ended
-  hold();  // keeps this object alive until gRPC's Finish completes
+  add_ref();  // keeps this object alive until the call has ended
+  add_ref();  // keeps this object alive until gRPC's Finish completes
 }
 
-inline void ServerCall::on_ended() { reactor->call_ended(); }
+inline void ServerCall::on_ended() { reactor->on_call_ended(); }
 
 }  // namespace seshat::peer_detail
 

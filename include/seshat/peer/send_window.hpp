@@ -35,7 +35,7 @@ class SendWindow {
     return ack_requested_bytes_ - delivered_bytes_ >= size_bytes();
   }
   // Returns whether a requested acknowledgement from the peer is still outstanding.
-  [[nodiscard]] bool awaits_delivery() const { return delivered_bytes_ < ack_requested_bytes_; }
+  [[nodiscard]] bool is_awaiting_ack() const { return delivered_bytes_ < ack_requested_bytes_; }
   // Returns how long sent bytes have been waiting without any acknowledgement from the peer.
   [[nodiscard]] std::uint64_t stalled_ms(std::uint64_t now_ms) const {
     return now_ms - ack_awaited_since_ms_.value_or(now_ms);
@@ -43,14 +43,14 @@ class SendWindow {
 
   // Counts a frame as sent. After every `interval_bytes`, returns the total number of bytes sent,
   // which the peer must acknowledge. Otherwise returns 0.
-  [[nodiscard]] std::uint64_t sent(std::size_t size_bytes, std::size_t interval_bytes) {
+  [[nodiscard]] std::uint64_t on_bytes_sent(std::size_t size_bytes, std::size_t interval_bytes) {
     sent_bytes_ += size_bytes;
     if (sent_bytes_ - ack_requested_bytes_ < interval_bytes) return 0;
     return ack_requested_bytes_ = sent_bytes_;
   }
   // Records that the peer has acknowledged `total_bytes` in total. Ignores an outdated
   // acknowledgement, and one for more bytes than the peer was asked to acknowledge.
-  void delivered(std::uint64_t total_bytes, std::uint64_t now_ms) {
+  void on_bytes_acked(std::uint64_t total_bytes, std::uint64_t now_ms) {
     if (total_bytes <= delivered_bytes_ || total_bytes > ack_requested_bytes_) return;
     recent_deliveries_.push_back(
         {now_ms, total_bytes - std::exchange(delivered_bytes_, total_bytes)});
@@ -65,7 +65,7 @@ class SendWindow {
            recent_deliveries_.front().at_ms + kMeasurementPeriodMs < now_ms;
          recent_deliveries_.pop_front())
       recently_delivered_bytes_ -= recent_deliveries_.front().size_bytes;
-    if (awaits_delivery() && !ack_awaited_since_ms_) ack_awaited_since_ms_ = now_ms;
+    if (is_awaiting_ack() && !ack_awaited_since_ms_) ack_awaited_since_ms_ = now_ms;
   }
 
  private:

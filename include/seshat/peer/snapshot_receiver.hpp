@@ -2,7 +2,7 @@
 // seshat/peer/snapshot_receiver.hpp - receives snapshots from other nodes.
 //
 //   kAwaitingOffer       until the offer arrives
-//   kAwaitingOwner       until the owner answers; it may refuse, or have the snapshot already
+//   kAwaitingApproval       until the owner answers; it may refuse, or have the snapshot already
 //   kAwaitingWriter             until no other stream uses the writer
 //   kReceiving           until the last chunk is written
 //   kFinishing           until the writer has finished
@@ -50,7 +50,7 @@ inline constexpr std::size_t kMaxOfferSizeBytes = 1 << 20;
 class IncomingSnapshotStream final : public IncomingStream,
                                      public std::enable_shared_from_this<IncomingSnapshotStream> {
  public:
-  IncomingSnapshotStream(std::shared_ptr<Core> core, std::unique_ptr<ServerCall> arrival)
+  IncomingSnapshotStream(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> arrival)
       : IncomingStream(std::move(core), std::move(arrival)) {}
 
   // Runs the stream's periodic work, such as checking its timeouts and retrying to acquire the
@@ -73,10 +73,10 @@ class IncomingSnapshotStream final : public IncomingStream,
   }
   void on_written(bool ok) override;
   void on_cancelled() override { end("the sender has disconnected", grpc::StatusCode::CANCELLED); }
-  void on_done() override { core_->forget(core_->incoming_snapshots, this); }
+  void on_done() override { core_->unregister_stream(core_->incoming_snapshots, this); }
   enum class State : std::uint8_t {
     kAwaitingOffer,
-    kAwaitingOwner,
+    kAwaitingApproval,
     kAwaitingWriter,
     kReceiving,
     kFinishing,
@@ -85,8 +85,8 @@ class IncomingSnapshotStream final : public IncomingStream,
 
   void on_ending() override { release_writer_if_ending(); }
   void refuse_protocol_violation(const std::string& fault) {
-    core_->log_fault("ended a snapshot's stream: " + fault, {}, remote_addr_);
-    refuse(fault);
+    core_->log_peer_fault("ended a snapshot's stream: " + fault, {}, remote_addr_);
+    send_refusal(fault);
   }
 
   // Validates the stream's first frame, a snapshot offer, and passes it to PeerEvents. Returns an
@@ -94,16 +94,16 @@ class IncomingSnapshotStream final : public IncomingStream,
   [[nodiscard]] std::optional<std::string> receive_offer();
   // Handles this node's decision on the snapshot offer: starts receiving rows, or declines the
   // offer.
-  void answer(SnapshotAnswer answer) {
+  void answer_offer(SnapshotOfferDecision answer) {
     const bool is_accepted = answer.reply.status == SnapshotReply::Status::kContinue;
     {
       const std::lock_guard lock(mutex_);
-      if (state_ != State::kAwaitingOwner) return;
+      if (state_ != State::kAwaitingApproval) return;
       state_ = is_accepted && answer.writer ? State::kAwaitingWriter : State::kComplete;
       if (is_accepted) writer_ = answer.writer;
     }
-    if (!is_accepted) return reply(std::move(answer.reply));
-    if (!answer.writer) return refuse("it can't store the snapshot");
+    if (!is_accepted) return send_reply(std::move(answer.reply));
+    if (!answer.writer) return send_refusal("it can't store the snapshot");
     answer.writer = nullptr;
     release_writer_if_ending();  // in case the stream has ended in the meantime
     begin_receiving();
@@ -134,13 +134,13 @@ class IncomingSnapshotStream final : public IncomingStream,
   }
 
   // Writes a chunk, then reads the next one or finishes the snapshot. It runs on a disk thread. The
-  // caller must have incremented claim_count_ and set is_using_writer_.
+  // caller must have incremented pin_count_ and set is_using_writer_.
   void store_chunk(const SnapshotChunk& chunk) {
     const bool written = write_rows(chunk);
-    if (written && chunk.last) finish();
+    if (written && chunk.last) finish_snapshot();
     stop_using_writer();
     if (written && !chunk.last) acknowledge_chunk(chunk.number);
-    release_claim();
+    unpin();
   }
   // Validates `chunk` and passes its rows to the snapshot writer. A partial chunk is only buffered.
   // Returns false on failure.
@@ -151,23 +151,23 @@ class IncomingSnapshotStream final : public IncomingStream,
       if (is_ending_) return;
       received_chunks_ = number;
     }
-    reply({SnapshotReply::Status::kContinue, "", "", {}, number});
+    send_reply({SnapshotReply::Status::kContinue, "", "", {}, number});
     start();
   }
   // Completes the snapshot after its last chunk, and calls PeerEvents::on_snapshot_received().
-  void finish();
+  void finish_snapshot();
   // Reports that the snapshot could not be stored, both to this node and to the sender.
-  void fail(const std::string& reason) {
+  void report_write_failure(const std::string& reason) {
     std::shared_ptr<SnapshotWriter> writer;
     {
       const std::lock_guard lock(mutex_);
       writer = std::move(writer_);
     }
     mark_writer_closed(writer);
-    core_->notify_owner([&](PeerEvents& events, const Logger&) {
-      events.on_snapshot_failed(group_, std::move(writer), reason);
+    core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
+      events.on_snapshot_write_failed(group_, std::move(writer), reason);
     });
-    refuse("it could not store the snapshot: " + reason);
+    send_refusal("it could not store the snapshot: " + reason);
   }
   void stop_using_writer() {
     {
@@ -182,7 +182,7 @@ class IncomingSnapshotStream final : public IncomingStream,
   // Releases the snapshot writer if the stream is ending and no thread uses the writer.
   void release_writer_if_ending();
   // Sends a reply to the sender. Any status but kContinue ends the stream.
-  void reply(SnapshotReply reply) {
+  void send_reply(SnapshotReply reply) {
     {
       const std::lock_guard lock(mutex_);
       if (has_final_reply_) return;
@@ -190,25 +190,25 @@ class IncomingSnapshotStream final : public IncomingStream,
       if (has_final_reply_) end_reason_ = reply.reason;
       pending_reply_ = std::move(reply);
     }
-    write_next();
+    write_next_reply();
   }
-  void refuse(std::string reason) {
+  void send_refusal(std::string reason) {
     SnapshotReply refusal;
     refusal.reason = std::move(reason);
-    reply(std::move(refusal));
+    send_reply(std::move(refusal));
   }
-  void write_next() {
+  void write_next_reply() {
     std::string bytes;
     {
       const std::lock_guard lock(mutex_);
       if (is_ending_ || is_writing_ || !pending_reply_) return;
-      bytes = encoded(*pending_reply_);
+      bytes = encode_message(*pending_reply_);
       pending_reply_.reset();
       is_writing_ = true;
       last_write_at_ms_ = core_->now_ms();
-      ++claim_count_;
+      ++pin_count_;
     }
-    write_buffer_ = to_buffer(std::move(bytes));
+    write_buffer_ = to_grpc_buffer(std::move(bytes));
     write(write_buffer_);
   }
 
@@ -264,7 +264,7 @@ inline void IncomingSnapshotStream::tick() {
     waiting = state_ == State::kAwaitingWriter;
     if (!is_receiving && !has_final_reply_ && now_ms - began_at_ms_ > options.rpc_timeout_ms) {
       failure_reason = "its offer took too long";
-    } else if (reading && now_ms - last_received_at_ms_ > core_->max_chunk_silence_ms()) {
+    } else if (reading && now_ms - last_received_at_ms_ > core_->snapshot_chunk_timeout_ms()) {
       failure_reason = "nothing was heard from it in time";
     } else if (is_writing_ && now_ms - last_write_at_ms_ > options.liveness_timeout_ms) {
       failure_reason = "a write did not complete within the liveness timeout";
@@ -275,7 +275,7 @@ inline void IncomingSnapshotStream::tick() {
     }
   }
   if (failure_reason != nullptr) return cancel(failure_reason);
-  waiting ? begin_receiving() : write_next();
+  waiting ? begin_receiving() : write_next_reply();
 }
 
 // ---- Replies ------------------------------------------------------------------------------------
@@ -287,16 +287,16 @@ inline void IncomingSnapshotStream::on_written(bool) {
     is_writing_ = false;
     if (has_final_reply_ && !pending_reply_) is_ending_ = true;
   }
-  write_next();
+  write_next_reply();
   release_writer_if_ending();
-  release_claim();
+  unpin();
 }
 
 // ---- The offer ----------------------------------------------------------------------------------
 
 inline std::optional<std::string> IncomingSnapshotStream::receive_offer() {
   if (read_buffer_.Length() > kMaxOfferSizeBytes) return "no offer, or one that is too large";
-  Result<SnapshotFrame> frame = decoded(read_buffer_, codec::decode_snapshot_frame);
+  Result<SnapshotFrame> frame = decode_buffer(read_buffer_, codec::decode_snapshot_frame);
   read_buffer_.Clear();
   if (!frame) return frame.error().text;
   auto* offer = std::get_if<SnapshotOffer>(&*frame);
@@ -306,13 +306,15 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_offer() {
   if (message.group != offer->metadata.group) return "an offer for two groups";
   {
     const std::lock_guard lock(mutex_);
-    state_ = State::kAwaitingOwner;
+    state_ = State::kAwaitingApproval;
     group_ = message.group;
   }
-  core_->notify_owner([&](PeerEvents& events, const Logger&) {
-    events.on_snapshot_offer(std::move(*offer), [weak = weak_from_this()](SnapshotAnswer answer) {
-      if (const auto self = weak.lock()) self->answer(std::move(answer));
-    });
+  core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
+    events.on_snapshot_offer(std::move(*offer),
+                             [weak = weak_from_this()](SnapshotOfferDecision answer) {
+                               if (const auto self = weak.lock())
+                                 self->answer_offer(std::move(answer));
+                             });
   });
   return std::nullopt;
 }
@@ -338,7 +340,7 @@ inline void IncomingSnapshotStream::begin_receiving() {
     if (!is_stream_ending) {
       state_ = State::kReceiving;
       is_using_writer_ = true;
-      ++claim_count_;
+      ++pin_count_;
     }
   }
   if (is_stream_ending) return static_cast<void>(release_writer(writer));
@@ -349,9 +351,9 @@ inline void IncomingSnapshotStream::begin_receiving() {
   first.takes_partial_chunks = true;
   writer = nullptr;
   stop_using_writer();
-  reply(std::move(first));
+  send_reply(std::move(first));
   start();
-  release_claim();
+  unpin();
 }
 
 // ---- One stream for a writer --------------------------------------------------------------------
@@ -362,7 +364,7 @@ inline IncomingSnapshotStream::AcquireResult IncomingSnapshotStream::acquire_wri
   {
     const std::lock_guard lock(core_->mutex);
     std::erase_if(core_->snapshot_writers, [](const auto& each) { return each.first.expired(); });
-    SnapshotWriterUse& use = core_->snapshot_writers[writer];
+    SnapshotWriterState& use = core_->snapshot_writers[writer];
     if (use.is_closed) return AcquireResult::kClosed;
     holder = use.holder.lock();
     if (!holder) use.holder = weak_from_this();
@@ -375,7 +377,7 @@ inline IncomingSnapshotStream::AcquireResult IncomingSnapshotStream::acquire_wri
 // ---- Chunks -------------------------------------------------------------------------------------
 
 inline std::optional<std::string> IncomingSnapshotStream::receive_chunk() {
-  Result<SnapshotFrame> frame = decoded(read_buffer_, codec::decode_snapshot_frame);
+  Result<SnapshotFrame> frame = decode_buffer(read_buffer_, codec::decode_snapshot_frame);
   read_buffer_.Clear();
   if (!frame) return frame.error().text;
   auto* chunk = std::get_if<SnapshotChunk>(&*frame);
@@ -385,13 +387,13 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_chunk() {
     if (chunk->number != received_chunks_ + 1) return "a chunk out of order";
     if (is_ending_ || has_final_reply_) return std::nullopt;
     is_using_writer_ = true;
-    ++claim_count_;
+    ++pin_count_;
   }
   const bool posted = core_->post_disk_work(
       [self = shared_from_this(), chunk = std::move(*chunk)] { self->store_chunk(chunk); });
   if (posted) return std::nullopt;
   stop_using_writer();
-  release_claim();
+  unpin();
   return std::nullopt;
 }
 
@@ -401,7 +403,7 @@ inline bool IncomingSnapshotStream::write_rows(const SnapshotChunk& chunk) {
   buffered_rows_ += chunk.rows;
   std::optional<std::string> fault;
   if (fnv1a(chunk.rows) != chunk.checksum) fault = "a chunk has a wrong checksum";
-  if (buffered_rows_.size() > max_chunk_size_bytes(core_->options.limits))
+  if (buffered_rows_.size() > max_snapshot_chunk_bytes(core_->options.limits))
     fault = "a row is too large";
   if (!fault && chunk.is_partial && !chunk.last) return true;
   if (!fault) fault = validate_rows(buffered_rows_, writer.last_key());
@@ -411,13 +413,13 @@ inline bool IncomingSnapshotStream::write_rows(const SnapshotChunk& chunk) {
   }
   if (buffered_rows_.empty()) return true;
   const Result<void> done = writer.write(std::exchange(buffered_rows_, {}));
-  if (!done) fail(done.error().text);
+  if (!done) report_write_failure(done.error().text);
   return static_cast<bool>(done);
 }
 
 // Finishes the writer after the last chunk and passes it to PeerEvents::on_snapshot_received(),
 // even if the stream breaks during this call.
-inline void IncomingSnapshotStream::finish() {
+inline void IncomingSnapshotStream::finish_snapshot() {
   std::shared_ptr<SnapshotWriter> writer;
   {
     const std::lock_guard lock(mutex_);
@@ -426,17 +428,18 @@ inline void IncomingSnapshotStream::finish() {
     ++received_chunks_;
     writer = writer_;
   }
-  if (Result<void> done = writer->finish(); !done) return fail(done.error().text);
+  if (Result<void> done = writer->finish(); !done) return report_write_failure(done.error().text);
   mark_writer_closed(writer);
   {
     const std::lock_guard lock(mutex_);
     state_ = State::kComplete;
     writer_ = nullptr;
   }
-  core_->notify_owner([&](PeerEvents& events, const Logger&) {
+  core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
     events.on_snapshot_received(group_, std::move(writer),
                                 [weak = weak_from_this()](SnapshotReply last) {
-                                  if (const auto self = weak.lock()) self->reply(std::move(last));
+                                  if (const auto self = weak.lock())
+                                    self->send_reply(std::move(last));
                                 });
   });
 }
@@ -455,8 +458,8 @@ inline void IncomingSnapshotStream::release_writer_if_ending() {
   }
   if (!release_writer(writer) || !should_notify)
     return core_->destroy_on_disk_thread(std::move(writer));
-  core_->notify_owner([&](PeerEvents& events, const Logger&) {
-    events.on_snapshot_broken(group_, std::move(writer), reason);
+  core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
+    events.on_snapshot_interrupted(group_, std::move(writer), reason);
   });
 }
 

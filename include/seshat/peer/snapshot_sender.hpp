@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/snapshot_sender.hpp - sends a snapshot to another node, on its own connection.
 //
-//   OutgoingSnapshot: the transfer            SnapshotStream: one attempt
+//   OutgoingSnapshot: the transfer            OutgoingSnapshotStream: one attempt
 //         tick() ── dials, if needed again ─>   ── SnapshotOffer ──────────>
 //                                               <─ kContinue after_key ─────
-//         read_more() ── rows, disk thread ──>  ── SnapshotChunk 1, 2, 3 ..>   at most 4 MB
+//         schedule_next_read() ── rows, disk thread ──>  ── SnapshotChunk 1, 2, 3 ..>   at most 4 MB
 //                                               <─ kContinue received_chunk ─  unacknowledged
 //         done <─────────────────────────────   <─ kInstalled, kRefused ────
 //
 // Retries:  after a broken connection, the next attempt starts 100 ms to 1 s later and continues
 //           after the last row that the receiver has.
 // Reader:   used by one thread at a time, never by a gRPC thread.
-// Memory:   the rows of at most kMaxReadsInFlight + 1 reads for each transfer.
+// Memory:   the rows of at most kMaxRowBatchesInFlight + 1 reads for each transfer.
 // Liveness: after it has answered the offer, the receiver sends something about twice per
 //           liveness timeout. A sender that has to wait (slow disk, rate limit) sends empty chunks.
 // Threads:  see peer.hpp. Needs: peer/core.hpp, format/snapshot_rows.hpp; libgrpc++.
@@ -43,7 +43,7 @@
 
 namespace seshat::peer_detail {
 
-inline constexpr std::size_t kMaxReadsInFlight = 4;
+inline constexpr std::size_t kMaxRowBatchesInFlight = 4;
 // The size of the chunks into which a batch of rows is split, so that both ends see progress on a
 // slow link.
 inline constexpr std::size_t kPartialChunkSizeBytes = 128 << 10;
@@ -52,17 +52,17 @@ inline constexpr std::size_t kMaxSnapshotReplySizeBytes = 256 * 1024;
 
 using SnapshotDone = std::function<void(Result<Index>)>;
 
-class SnapshotStream;
+class OutgoingSnapshotStream;
 
-// The transfer of a snapshot to another node. Each attempt uses a new SnapshotStream.
+// The transfer of a snapshot to another node. Each attempt uses a new OutgoingSnapshotStream.
 class OutgoingSnapshot final : public SnapshotTransfer,
                                public std::enable_shared_from_this<OutgoingSnapshot> {
  public:
-  OutgoingSnapshot(std::shared_ptr<Core> core, std::string addr, const SnapshotOffer& offer,
+  OutgoingSnapshot(std::shared_ptr<NetworkCore> core, std::string addr, const SnapshotOffer& offer,
                    std::shared_ptr<SnapshotReader> reader, SnapshotTransferOptions options,
                    SnapshotDone done);
 
-  void cancel() override { give_up("it was cancelled"); }
+  void cancel() override { fail_transfer("it was cancelled"); }
   [[nodiscard]] SnapshotProgress progress() const override {
     const std::lock_guard lock(mutex_);
     return progress_;
@@ -72,9 +72,9 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   // long.
   void tick();
   // Ends the snapshot transfer, and reports `reason` as its error.
-  void give_up(const std::string& reason) { report_end(failure(reason)); }
+  void fail_transfer(const std::string& reason) { finish_transfer(make_error(reason)); }
 
-  // ---- called by SnapshotStream
+  // ---- called by OutgoingSnapshotStream
   // Records the key after which the receiver wants to resume. A higher key than before counts as
   // progress.
   void note_resume_key(const std::string& after_key);
@@ -89,17 +89,18 @@ class OutgoingSnapshot final : public SnapshotTransfer,
     progress_.sent_bytes += size_bytes;
   }
   // Ends the transfer and passes `result` to its callback. Only the first result is reported.
-  void report_end(Result<Index> result);
-  void on_stream_lost(const SnapshotStream& stream, const std::string& reason);
+  void finish_transfer(Result<Index> result);
+  void on_stream_lost(const OutgoingSnapshotStream& stream, const std::string& reason);
   // Reads the next rows on a disk thread, unless too many chunks are unacknowledged or the rate
   // limit is reached.
-  void read_more();
+  void schedule_next_read();
 
  private:
   // Reads the snapshot's next chunk of rows after `after_key`, for `stream` to send.
-  void read(const std::shared_ptr<SnapshotStream>& stream, const std::string& after_key);
+  void read_rows(const std::shared_ptr<OutgoingSnapshotStream>& stream,
+                 const std::string& after_key);
   // Marks the read as finished. If the transfer has ended, destroys the reader on this thread.
-  void end_reading() {
+  void on_rows_read() {
     std::shared_ptr<SnapshotReader> reader;
     const std::lock_guard lock(mutex_);
     is_reading_rows_ = false;
@@ -107,50 +108,54 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   }
   // Refills the token bucket of the rate limit. The bucket holds two ticks' worth of bytes, so that
   // a late tick does not lower the average rate.
-  void refill_budget() {
+  void refill_token_bucket() {
     const std::uint64_t rate = options_.max_bytes_per_second;
     const std::uint64_t now_ms = core_->now_ms();
     const std::uint64_t max_budget_bytes =
         std::max<std::uint64_t>(rate * 2 * core_->tick_ms / 1000, 1);
-    budget_bytes_ += static_cast<std::int64_t>(rate * (now_ms - budget_refilled_at_ms_) / 1000);
-    budget_bytes_ = std::min(budget_bytes_, static_cast<std::int64_t>(max_budget_bytes));
-    budget_refilled_at_ms_ = now_ms;
+    token_bucket_bytes_ +=
+        static_cast<std::int64_t>(rate * (now_ms - bucket_refilled_at_ms_) / 1000);
+    token_bucket_bytes_ =
+        std::min(token_bucket_bytes_, static_cast<std::int64_t>(max_budget_bytes));
+    bucket_refilled_at_ms_ = now_ms;
   }
   // Builds the error for a failed snapshot transfer.
-  [[nodiscard]] Error failure(const std::string& reason) const {
+  [[nodiscard]] Error make_error(const std::string& reason) const {
     return {"sending a snapshot to the node at " + addr_ + " failed: " + reason};
   }
 
-  const std::shared_ptr<Core> core_;
+  const std::shared_ptr<NetworkCore> core_;
   const std::string addr_;
-  const std::string offer_;  // the encoded SnapshotOffer
+  const std::string encoded_offer_;  // the encoded SnapshotOffer
   const SnapshotTransferOptions options_;
   const std::size_t chunk_size_bytes_;
 
-  // Guards the members below. A SnapshotStream's mutex may be locked while this one is held.
+  // Guards the members below. A OutgoingSnapshotStream's mutex may be locked while this one is held.
   mutable std::mutex mutex_;
   SnapshotDone on_result_;  // the caller's callback; empty after it was called
   std::shared_ptr<SnapshotReader> reader_;
   bool is_end_reported_ = false;
   bool is_reading_rows_ = false;
-  std::shared_ptr<SnapshotStream> stream_;  // the stream of the current attempt, or null
+  std::shared_ptr<OutgoingSnapshotStream> stream_;  // the stream of the current attempt, or null
   std::uint64_t next_dial_at_ms_ = 0;
   std::uint64_t failed_attempts_ = 0;  // failed attempts since the last progress
   std::uint64_t last_progress_at_ms_;
   std::string highest_resume_key_;  // the highest key after which the receiver has asked to resume
   // The reason to report if the transfer times out without progress.
   std::string last_failure_ = "nothing was heard from it";
-  std::int64_t budget_bytes_;  // the number of bytes that the rate limit allows to be sent now
-  std::uint64_t budget_refilled_at_ms_;
+  std::int64_t
+      token_bucket_bytes_;  // the number of bytes that the rate limit allows to be sent now
+  std::uint64_t bucket_refilled_at_ms_;
   SnapshotProgress progress_;
 };
 
 // The gRPC stream of one attempt to send a snapshot. Like OutgoingPeerStream (peer/stream.hpp), it
 // treats a failed read as the end of the stream.
-class SnapshotStream final : public DialedStream, public OutgoingRpc {
+class OutgoingSnapshotStream final : public ClientStreamReactor, public OutgoingRpc {
  public:
-  SnapshotStream(std::shared_ptr<Core> core, std::shared_ptr<OutgoingSnapshot> transfer)
-      : DialedStream(core->callbacks),
+  OutgoingSnapshotStream(std::shared_ptr<NetworkCore> core,
+                         std::shared_ptr<OutgoingSnapshot> transfer)
+      : ClientStreamReactor(core->callback_queue),
         core_(std::move(core)),
         transfer_(std::move(transfer)),
         began_at_ms_(core_->now_ms()) {}
@@ -163,37 +168,37 @@ class SnapshotStream final : public DialedStream, public OutgoingRpc {
   [[nodiscard]] std::optional<std::string> next_read_position() const {
     const std::lock_guard lock(mutex_);
     const bool wanted = is_offer_answered_ && !ended_at_ms_ && !are_all_rows_queued_ &&
-                        chunks_in_flight() <= (kMaxReadsInFlight - 1) * chunks_per_read();
+                        chunks_in_flight() <= (kMaxRowBatchesInFlight - 1) * chunks_per_row_batch();
     return wanted ? std::optional(last_queued_key_) : std::nullopt;
   }
   // Queues `rows` for sending, as one or more chunks.
-  void push(SnapshotRows rows);
+  void enqueue_rows(SnapshotRows rows);
 
  private:
   void on_read(bool ok) override {
     if (!ok) return on_stream_lost();
-    Result<SnapshotReply> reply = decoded(read_buffer_, codec::decode_snapshot_reply);
+    Result<SnapshotReply> reply = decode_buffer(read_buffer_, codec::decode_snapshot_reply);
     reply ? handle_reply(*reply) : abort_call(reply.error().text);
     read(read_buffer_);  // fails at once if the stream was canceled
   }
   void on_written(bool ok) override;
   void on_done(const grpc::Status& status) override {
     const std::string& reason = status.error_message();
-    report_end(reason.empty() ? "it ended the stream" : reason);
-    core_->forget<OutgoingRpc>(core_->outgoing_rpcs, this);
+    report_attempt_ended(reason.empty() ? "it ended the stream" : reason);
+    core_->unregister_stream<OutgoingRpc>(core_->outgoing_rpcs, this);
   }
   // Sends the next queued chunk, unless a write is in progress or the stream has ended.
-  void write_next();
+  void write_next_chunk();
   void handle_reply(const SnapshotReply& reply) {
     if (reply.status == SnapshotReply::Status::kInstalled)
-      return transfer_->report_end(reply.index);
+      return transfer_->finish_transfer(reply.index);
     if (reply.status == SnapshotReply::Status::kRefused) {
-      return transfer_->give_up(reply.reason.empty() ? "it gave no reason" : reply.reason);
+      return transfer_->fail_transfer(reply.reason.empty() ? "it gave no reason" : reply.reason);
     }
     if (!handle_acknowledgement(reply))
       return abort_call("it acknowledged a chunk that was not sent");
-    write_next();
-    transfer_->read_more();
+    write_next_chunk();
+    transfer_->schedule_next_read();
   }
   // Handles a kContinue reply. Returns false if it acknowledges a chunk that was not sent.
   [[nodiscard]] bool handle_acknowledgement(const SnapshotReply& reply);
@@ -206,34 +211,34 @@ class SnapshotStream final : public DialedStream, public OutgoingRpc {
       idle = !is_writing_;
     }
     context_.TryCancel();  // ends a write that is still in progress
-    if (idle) release();
+    if (idle) release_ref();
   }
   // Reports the end of this attempt to the transfer, which may then retry. Later calls do nothing.
-  void report_end(const std::string& reason) {
+  void report_attempt_ended(const std::string& reason) {
     std::string first;
     {
       const std::lock_guard lock(mutex_);
       if (std::exchange(is_end_reported_, true)) return;
       first = end_reason_.empty() ? reason : end_reason_;
-      queue_.clear();
+      unsent_chunks_.clear();
     }
     transfer_->on_stream_lost(*this, first);
   }
   // Returns how many chunks the rows of one disk read normally fill.
-  [[nodiscard]] std::size_t chunks_per_read() const {
-    return splits_rows_ ? kSnapshotChunkSizeBytes / kPartialChunkSizeBytes : 1;
+  [[nodiscard]] std::size_t chunks_per_row_batch() const {
+    return can_send_partial_chunks_ ? kSnapshotChunkSizeBytes / kPartialChunkSizeBytes : 1;
   }
   [[nodiscard]] std::size_t chunks_in_flight() const {
-    return queue_.size() + sent_chunks_ - acknowledged_chunks_;
+    return unsent_chunks_.size() + sent_chunks_ - acknowledged_chunks_;
   }
 
-  const std::shared_ptr<Core> core_;
+  const std::shared_ptr<NetworkCore> core_;
   const std::shared_ptr<OutgoingSnapshot> transfer_;
   grpc::ByteBuffer read_buffer_;   // buffer of the read in progress
   grpc::ByteBuffer write_buffer_;  // buffer of the write in progress
 
   // Whether the receiver accepts rows that are split over several chunks. Release 1.0 does not.
-  std::atomic<bool> splits_rows_ = false;
+  std::atomic<bool> can_send_partial_chunks_ = false;
   mutable std::mutex mutex_;  // guards everything below
   bool is_offer_answered_ = false;
   bool is_writing_ = true;  // true at first, because start() writes the offer
@@ -244,9 +249,9 @@ class SnapshotStream final : public DialedStream, public OutgoingRpc {
   std::uint64_t began_at_ms_;
   std::uint64_t last_received_at_ms_ = 0;
   std::uint64_t last_write_at_ms_ = 0;
-  std::string last_queued_key_;       // the next read of rows starts after this key
-  bool are_all_rows_queued_ = false;  // the last rows are queued or sent
-  std::deque<SnapshotChunk> queue_;   // unsent chunks; write_next() numbers them
+  std::string last_queued_key_;              // the next read of rows starts after this key
+  bool are_all_rows_queued_ = false;         // the last rows are queued or sent
+  std::deque<SnapshotChunk> unsent_chunks_;  // unsent chunks; write_next_chunk() numbers them
   std::uint64_t sent_chunks_ = 0;
   std::uint64_t acknowledged_chunks_ = 0;
 };
@@ -261,62 +266,62 @@ inline std::size_t chunk_size_bytes(const SnapshotTransferOptions& options) {
   return std::clamp<std::uint64_t>(rate / 4, 16 * 1024, kSnapshotChunkSizeBytes);
 }
 
-inline OutgoingSnapshot::OutgoingSnapshot(std::shared_ptr<Core> core, std::string addr,
+inline OutgoingSnapshot::OutgoingSnapshot(std::shared_ptr<NetworkCore> core, std::string addr,
                                           const SnapshotOffer& offer,
                                           std::shared_ptr<SnapshotReader> reader,
                                           SnapshotTransferOptions options, SnapshotDone done)
     : core_(std::move(core)),
       addr_(std::move(addr)),
-      offer_(encoded(offer)),
+      encoded_offer_(encode_message(offer)),
       options_(options),
       chunk_size_bytes_(chunk_size_bytes(options)),
       on_result_(std::move(done)),
       reader_(std::move(reader)),
       last_progress_at_ms_(core_->now_ms()),
-      budget_bytes_(static_cast<std::int64_t>(chunk_size_bytes_)),
-      budget_refilled_at_ms_(core_->now_ms()) {}
+      token_bucket_bytes_(static_cast<std::int64_t>(chunk_size_bytes_)),
+      bucket_refilled_at_ms_(core_->now_ms()) {}
 
 inline void OutgoingSnapshot::tick() {
-  std::shared_ptr<SnapshotStream> new_stream;
+  std::shared_ptr<OutgoingSnapshotStream> new_stream;
   std::optional<std::string> stall_reason;
   {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
     if (is_end_reported_) return;
-    refill_budget();
+    refill_token_bucket();
     if (now_ms - last_progress_at_ms_ > options_.progress_timeout_ms) stall_reason = last_failure_;
     if (!stall_reason && !stream_ && now_ms >= next_dial_at_ms_) {
-      new_stream = stream_ = std::make_shared<SnapshotStream>(core_, shared_from_this());
+      new_stream = stream_ = std::make_shared<OutgoingSnapshotStream>(core_, shared_from_this());
       ++progress_.connections;
     }
   }
   if (stall_reason) {
     const std::string limit = std::to_string(options_.progress_timeout_ms) + " ms";
-    return give_up("no progress within " + limit + ": " + *stall_reason);
+    return fail_transfer("no progress within " + limit + ": " + *stall_reason);
   }
-  if (new_stream && core_->register_outgoing(new_stream)) new_stream->start(addr_, offer_);
-  read_more();
+  if (new_stream && core_->register_outgoing(new_stream)) new_stream->start(addr_, encoded_offer_);
+  schedule_next_read();
 }
 
-inline void OutgoingSnapshot::read_more() {
-  std::shared_ptr<SnapshotStream> stream;
+inline void OutgoingSnapshot::schedule_next_read() {
+  std::shared_ptr<OutgoingSnapshotStream> stream;
   std::optional<std::string> after_key;
   {
     const std::lock_guard lock(mutex_);
     if (is_end_reported_ || is_reading_rows_ || !stream_) return;
-    if (options_.max_bytes_per_second != 0 && budget_bytes_ <= 0) return;
+    if (options_.max_bytes_per_second != 0 && token_bucket_bytes_ <= 0) return;
     after_key = stream_->next_read_position();
     if (!after_key) return;
     is_reading_rows_ = true;
     stream = stream_;
   }
   const bool posted = core_->post_disk_work(
-      [self = shared_from_this(), stream, key = *after_key] { self->read(stream, key); });
-  if (!posted) end_reading();
+      [self = shared_from_this(), stream, key = *after_key] { self->read_rows(stream, key); });
+  if (!posted) on_rows_read();
 }
 
-inline void OutgoingSnapshot::read(const std::shared_ptr<SnapshotStream>& stream,
-                                   const std::string& after_key) {
+inline void OutgoingSnapshot::read_rows(const std::shared_ptr<OutgoingSnapshotStream>& stream,
+                                        const std::string& after_key) {
   std::shared_ptr<SnapshotReader> reader;
   {
     const std::lock_guard lock(mutex_);
@@ -326,13 +331,13 @@ inline void OutgoingSnapshot::read(const std::shared_ptr<SnapshotStream>& stream
   reader = nullptr;
   {
     const std::lock_guard lock(mutex_);
-    if (rows) budget_bytes_ -= static_cast<std::int64_t>(rows->rows.size());
+    if (rows) token_bucket_bytes_ -= static_cast<std::int64_t>(rows->rows.size());
     progress_.unreadable = !rows;
   }
-  if (rows) stream->push(std::move(*rows));  // ignored if the stream has ended
-  // Allow the next read only now, after push() has recorded the key at which it must start.
-  end_reading();
-  rows ? read_more() : give_up("its rows can't be read: " + rows.error().text);
+  if (rows) stream->enqueue_rows(std::move(*rows));  // ignored if the stream has ended
+  // Allow the next read only now, after enqueue_rows() has recorded the key at which it must start.
+  on_rows_read();
+  rows ? schedule_next_read() : fail_transfer("its rows can't be read: " + rows.error().text);
 }
 
 inline void OutgoingSnapshot::note_resume_key(const std::string& after_key) {
@@ -343,7 +348,7 @@ inline void OutgoingSnapshot::note_resume_key(const std::string& after_key) {
   failed_attempts_ = 0;
 }
 
-inline void OutgoingSnapshot::on_stream_lost(const SnapshotStream& stream,
+inline void OutgoingSnapshot::on_stream_lost(const OutgoingSnapshotStream& stream,
                                              const std::string& reason) {
   {
     const std::lock_guard lock(mutex_);
@@ -357,10 +362,10 @@ inline void OutgoingSnapshot::on_stream_lost(const SnapshotStream& stream,
   }
 }
 
-inline void OutgoingSnapshot::report_end(Result<Index> result) {
-  std::shared_ptr<SnapshotStream> stream;
+inline void OutgoingSnapshot::finish_transfer(Result<Index> result) {
+  std::shared_ptr<OutgoingSnapshotStream> stream;
   std::shared_ptr<SnapshotReader> reader;
-  core_->run_completion([&] {
+  core_->run_completion_callback([&] {
     SnapshotDone done;
     {
       const std::lock_guard lock(mutex_);
@@ -379,18 +384,19 @@ inline void OutgoingSnapshot::report_end(Result<Index> result) {
 
 // ---- An attempt ---------------------------------------------------------------------------------
 
-inline void SnapshotStream::start(const std::string& addr, std::string offer) {
-  const auto channel = connect(
-      *core_, addr, core_->addresses->candidates(addr), context_,
-      channel_arguments(kMaxSnapshotReplySizeBytes, max_chunk_size_bytes(core_->options.limits)));
-  write_buffer_ = to_buffer(std::move(offer));
+inline void OutgoingSnapshotStream::start(const std::string& addr, std::string offer) {
+  const auto channel =
+      open_peer_channel(*core_, addr, core_->address_book->candidate_ips(addr), context_,
+                        channel_arguments(kMaxSnapshotReplySizeBytes,
+                                          max_snapshot_chunk_bytes(core_->options.limits)));
+  write_buffer_ = to_grpc_buffer(std::move(offer));
   // Keep this object alive for writes from other threads. on_stream_lost() or on_written() releases
   // it.
-  hold();
-  begin(channel, kSnapshotMethod, write_buffer_, read_buffer_);
+  add_ref();
+  open_stream(channel, kSnapshotMethod, write_buffer_, read_buffer_);
 }
 
-inline void SnapshotStream::tick() {
+inline void OutgoingSnapshotStream::tick() {
   const char* failure_reason = nullptr;
   bool overdue = false;
   {
@@ -405,14 +411,14 @@ inline void SnapshotStream::tick() {
       failure_reason = "it sent nothing within the liveness timeout";
     } else if (!is_writing_ && !are_all_rows_queued_ && chunks_in_flight() == 0 &&
                now_ms - last_write_at_ms_ >= core_->keepalive_ms) {
-      queue_.push_back({0, "", kFnv1aOffsetBasis, false});
+      unsent_chunks_.push_back({0, "", kFnv1aOffsetBasis, false});
     }
   }
-  if (overdue) return report_end("it broke");
-  failure_reason != nullptr ? abort_call(failure_reason) : write_next();
+  if (overdue) return report_attempt_ended("it broke");
+  failure_reason != nullptr ? abort_call(failure_reason) : write_next_chunk();
 }
 
-inline void SnapshotStream::abort_call(std::string reason) {
+inline void OutgoingSnapshotStream::abort_call(std::string reason) {
   {
     const std::lock_guard lock(mutex_);
     if (end_reason_.empty()) end_reason_ = std::move(reason);
@@ -421,55 +427,56 @@ inline void SnapshotStream::abort_call(std::string reason) {
   context_.TryCancel();
 }
 
-inline void SnapshotStream::push(SnapshotRows rows) {
+inline void OutgoingSnapshotStream::enqueue_rows(SnapshotRows rows) {
   std::vector<SnapshotChunk> chunks;
   std::string_view rest = rows.rows;
   do {
     const std::string_view part =
-        rest.substr(0, splits_rows_ ? kPartialChunkSizeBytes : rest.size());
+        rest.substr(0, can_send_partial_chunks_ ? kPartialChunkSizeBytes : rest.size());
     rest.remove_prefix(part.size());
-    chunks.push_back({0, std::string(part), fnv1a(part), rows.last && rest.empty(), !rest.empty()});
+    chunks.push_back(
+        {0, std::string(part), fnv1a(part), rows.is_last_chunk && rest.empty(), !rest.empty()});
   } while (!rest.empty());
   {
     const std::lock_guard lock(mutex_);
     if (ended_at_ms_) return;
     if (!rows.last_key.empty()) last_queued_key_ = std::move(rows.last_key);
-    are_all_rows_queued_ = rows.last;
-    std::ranges::move(chunks, std::back_inserter(queue_));
+    are_all_rows_queued_ = rows.is_last_chunk;
+    std::ranges::move(chunks, std::back_inserter(unsent_chunks_));
   }
-  write_next();
+  write_next_chunk();
 }
 
-inline void SnapshotStream::write_next() {
+inline void OutgoingSnapshotStream::write_next_chunk() {
   SnapshotChunk chunk;
   {
     const std::lock_guard lock(mutex_);
-    if (ended_at_ms_ || is_writing_ || queue_.empty()) return;
-    chunk = std::move(queue_.front());
-    queue_.pop_front();
+    if (ended_at_ms_ || is_writing_ || unsent_chunks_.empty()) return;
+    chunk = std::move(unsent_chunks_.front());
+    unsent_chunks_.pop_front();
     chunk.number = ++sent_chunks_;
     is_writing_ = true;
     last_write_at_ms_ = core_->now_ms();
   }
-  std::string bytes = encoded(chunk, chunk.rows.size() + 64);
+  std::string bytes = encode_message(chunk, chunk.rows.size() + 64);
   transfer_->count_sent_bytes(bytes.size());
-  write_buffer_ = to_buffer(std::move(bytes));
+  write_buffer_ = to_grpc_buffer(std::move(bytes));
   write(write_buffer_);
 }
 
 // Continues with the next chunk. A failed write needs no handling, because the read fails, too.
-inline void SnapshotStream::on_written(bool) {
+inline void OutgoingSnapshotStream::on_written(bool) {
   bool last = false;
   {
     const std::lock_guard lock(mutex_);
     is_writing_ = false;
     last = has_read_failed_;
   }
-  last ? release() : write_next();
+  last ? release_ref() : write_next_chunk();
 }
 
 // Handles a kContinue reply. Returns false if it acknowledges a chunk that was not sent.
-inline bool SnapshotStream::handle_acknowledgement(const SnapshotReply& reply) {
+inline bool OutgoingSnapshotStream::handle_acknowledgement(const SnapshotReply& reply) {
   bool first = false;
   bool has_progressed = false;
   {
@@ -478,7 +485,7 @@ inline bool SnapshotStream::handle_acknowledgement(const SnapshotReply& reply) {
     if (reply.received_chunk > sent_chunks_) return false;
     first = !std::exchange(is_offer_answered_, true);
     if (first) last_queued_key_ = reply.after_key;
-    if (first) splits_rows_ = reply.takes_partial_chunks;
+    if (first) can_send_partial_chunks_ = reply.takes_partial_chunks;
     // Once all chunks are acknowledged, any reply counts as progress, because the receiver may take
     // long to install the snapshot.
     has_progressed = reply.received_chunk > acknowledged_chunks_ ||

@@ -47,10 +47,10 @@ namespace peer_detail {
 // A read is always in progress, and its failure reveals the end of the stream. abort_call() only
 // cancels the call. gRPC may keep a canceled call for a long time if the connection accepts no
 // data. After two ticks, the end is therefore reported without waiting for gRPC.
-class OutgoingPeerStream final : public DialedStream, public OutgoingRpc {
+class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc {
  public:
-  OutgoingPeerStream(std::shared_ptr<Core> core, std::shared_ptr<Peer> peer)
-      : DialedStream(core->callbacks),
+  OutgoingPeerStream(std::shared_ptr<NetworkCore> core, std::shared_ptr<Peer> peer)
+      : ClientStreamReactor(core->callback_queue),
         core_(std::move(core)),
         shared_peer_(std::move(peer)),
         peer_(*shared_peer_),
@@ -58,7 +58,7 @@ class OutgoingPeerStream final : public DialedStream, public OutgoingRpc {
 
   void start(const Hello& hello, const IpAddresses& candidates);
   // Writes the queued frames, unless a write is in progress. Any thread may call it.
-  void write_next();
+  void write_queued_frames();
   // Checks the stream's timeouts, and requests a keepalive if one is due.
   void tick() override;
   void abort_call(std::string reason) override;
@@ -66,16 +66,16 @@ class OutgoingPeerStream final : public DialedStream, public OutgoingRpc {
   void abort_and_back_off(std::string reason);
   // Records the peer's confirmation that it receives this stream's frames. The peer sends the
   // confirmation on its own stream to this node.
-  void note_receipt_confirmed() {
+  void on_peer_confirmed_receipt() {
     const std::lock_guard lock(peer_.mutex);
     last_received_at_ms_ = core_->now_ms();
   }
   // Returns whether this stream has recently acknowledged the peer's frames. Returns false while
   // this stream is busy with bulk data, which may delay the acknowledgement.
-  [[nodiscard]] bool has_confirmed_receipt() const {
+  [[nodiscard]] bool has_recently_acked_peer() const {
     const std::lock_guard lock(peer_.mutex);
-    return !peer_.link.is_busy() && confirmed_receipt_at_ms_ &&
-           core_->now_ms() - *confirmed_receipt_at_ms_ < core_->keepalive_ms;
+    return !peer_.link.carries_bulk_data() && last_ack_sent_at_ms_ &&
+           core_->now_ms() - *last_ack_sent_at_ms_ < core_->keepalive_ms;
   }
   [[nodiscard]] bool is_established() const override {
     const std::lock_guard lock(peer_.mutex);
@@ -95,7 +95,7 @@ class OutgoingPeerStream final : public DialedStream, public OutgoingRpc {
   // kUnauthenticated that the peer rejected the cluster secret.
   enum class State : std::uint8_t { kDialing, kUp, kRefused, kUnauthenticated };
 
-  void on_reply(const HelloReply& reply, std::uint64_t stream_token);
+  void on_hello_reply(const HelloReply& reply, std::uint64_t stream_token);
   void ensure_heartbeat_stream();
   void on_stream_lost() {
     bool idle = false;
@@ -103,31 +103,31 @@ class OutgoingPeerStream final : public DialedStream, public OutgoingRpc {
       const std::lock_guard lock(peer_.mutex);
       has_read_failed_ = true;
       if (!ended_at_ms_) ended_at_ms_ = core_->now_ms();
-      if (state_ == State::kUp && !is_end_reported_) peer_.link.down(core_->now_ms());
+      if (state_ == State::kUp && !is_end_reported_) peer_.link.on_disconnected(core_->now_ms());
       idle = !is_writing_;
     }
     core_->wake_timer();
     context_.TryCancel();  // ends a write that is still in progress
-    if (idle) release();
+    if (idle) release_ref();
   }
-  void report_end(const std::string& reason);
+  void report_stream_ended(const std::string& reason);
   // Schedules the next dial after this stream has ended. Returns whether to log the end. The caller
   // holds the peer's mutex.
   [[nodiscard]] bool schedule_redial() {
     const std::uint64_t now_ms = core_->now_ms();
     bool should_log = true;
-    if (state_ == State::kUp && !has_read_failed_) peer_.link.down(now_ms);
+    if (state_ == State::kUp && !has_read_failed_) peer_.link.on_disconnected(now_ms);
     if (state_ == State::kRefused || state_ == State::kUnauthenticated) {
-      should_log = peer_.link.refused(now_ms, end_reason_);
+      should_log = peer_.link.on_handshake_refused(now_ms, end_reason_);
     }
     if (state_ == State::kDialing) {
-      should_log = peer_.link.failed(now_ms, core_->options.liveness_timeout_ms);
+      should_log = peer_.link.on_dial_failed(now_ms, core_->options.liveness_timeout_ms);
     }
     if (should_delay_redial_) peer_.link.delay_next_dial(now_ms);
     return should_log && (state_ == State::kUp || !peer_.is_removed);
   }
 
-  const std::shared_ptr<Core> core_;
+  const std::shared_ptr<NetworkCore> core_;
   const std::shared_ptr<Peer> shared_peer_;
   Peer& peer_;
   grpc::ByteBuffer read_buffer_;   // buffer of the read in progress
@@ -146,26 +146,26 @@ class OutgoingPeerStream final : public DialedStream, public OutgoingRpc {
   std::uint64_t last_received_at_ms_ = 0;
   std::uint64_t last_write_at_ms_ = 0;
   // When this node last told the peer that the peer's frames arrive.
-  std::optional<std::uint64_t> confirmed_receipt_at_ms_;
+  std::optional<std::uint64_t> last_ack_sent_at_ms_;
   // The id by which the heartbeat connection refers to this stream. It is 0 if the peer accepts no
   // heartbeat connection.
   std::uint64_t stream_token_ = 0;
-  std::weak_ptr<OutgoingHeartbeats> heartbeat_stream_;
+  std::weak_ptr<OutgoingHeartbeatStream> heartbeat_stream_;
   std::uint64_t next_heartbeat_dial_at_ms_ = 0;
 };
 
 inline void OutgoingPeerStream::start(const Hello& hello, const IpAddresses& candidates) {
   const std::size_t max_frame = max_frame_size_bytes(core_->options.limits);
-  const auto channel = connect(*core_, peer_.addr, candidates, context_,
-                               channel_arguments(kMaxHelloSizeBytes, max_frame));
+  const auto channel = open_peer_channel(*core_, peer_.addr, candidates, context_,
+                                         channel_arguments(kMaxHelloSizeBytes, max_frame));
   Frame frame;
   frame.hello = hello;
   frame.hello->to = peer_.id;
-  write_buffer_ = to_buffer(encoded(frame));
+  write_buffer_ = to_grpc_buffer(encode_message(frame));
   // Keep this object alive for writes from other threads. on_stream_lost() or on_written() releases
   // it.
-  hold();
-  begin(channel, kStreamMethod, write_buffer_, read_buffer_);
+  add_ref();
+  open_stream(channel, kStreamMethod, write_buffer_, read_buffer_);
 }
 
 inline void OutgoingPeerStream::ensure_heartbeat_stream() {
@@ -174,34 +174,34 @@ inline void OutgoingPeerStream::ensure_heartbeat_stream() {
       core_->now_ms() < next_heartbeat_dial_at_ms_)
     return;
   next_heartbeat_dial_at_ms_ = core_->now_ms() + PeerLink::kMaxDialDelayMs;
-  const auto heartbeats = std::make_shared<OutgoingHeartbeats>(core_, shared_peer_);
+  const auto heartbeats = std::make_shared<OutgoingHeartbeatStream>(core_, shared_peer_);
   heartbeat_stream_ = heartbeats;
   lock.unlock();
   if (core_->register_outgoing(heartbeats)) heartbeats->start(stream_token_);
 }
 
-inline void OutgoingPeerStream::write_next() {
+inline void OutgoingPeerStream::write_queued_frames() {
   std::unique_lock lock(peer_.mutex);
-  if (auto heartbeats = peer_.link.has_urgent_copies() ? heartbeat_stream_.lock() : nullptr) {
+  if (auto heartbeats = peer_.link.has_urgent_duplicates() ? heartbeat_stream_.lock() : nullptr) {
     lock.unlock();
     std::exchange(heartbeats, nullptr)->tick();
     lock.lock();
   }
   for (int frames = 0; state_ == State::kUp && !ended_at_ms_ && !is_writing_;) {
     std::size_t size_bytes = 0;
-    const std::optional<Frame> frame = peer_.link.take(size_bytes);
+    const std::optional<Frame> frame = peer_.link.take_next_frame(size_bytes);
     if (!frame) return;
     is_writing_ = true;
     last_write_at_ms_ = core_->now_ms();
-    if (frame->heard) confirmed_receipt_at_ms_ = last_write_at_ms_;
+    if (frame->heard) last_ack_sent_at_ms_ = last_write_at_ms_;
     lock.unlock();
-    write_buffer_ = to_buffer(encoded(*frame, size_bytes));
+    write_buffer_ = to_grpc_buffer(encode_message(*frame, size_bytes));
     if (!try_write_inline(write_buffer_)) return;
     lock.lock();
     // After a few frames, leave the writing to the callback thread. Other threads may keep the
     // queue filled, and the calling thread has other work.
-    constexpr int kMaxFramesPerCall = 4;
-    is_writing_ = has_read_failed_ || ++frames == kMaxFramesPerCall;
+    constexpr int kMaxInlineFrameWrites = 4;
+    is_writing_ = has_read_failed_ || ++frames == kMaxInlineFrameWrites;
     if (!is_writing_) continue;
     lock.unlock();
     return post_write_completion();
@@ -217,7 +217,7 @@ inline void OutgoingPeerStream::on_written(bool) {
     is_writing_ = false;
     last = has_read_failed_;
   }
-  last ? release() : write_next();
+  last ? release_ref() : write_queued_frames();
 }
 
 inline void OutgoingPeerStream::tick() {
@@ -235,7 +235,7 @@ inline void OutgoingPeerStream::tick() {
     } else if (now_ms - last_received_at_ms_ > liveness_ms) {
       failure_reason = "it sent nothing within the liveness timeout";
     } else if (std::max(is_writing_ ? now_ms - last_write_at_ms_ : 0,
-                        peer_.link.stalled_ms(now_ms)) > core_->max_stall_ms()) {
+                        peer_.link.stalled_ms(now_ms)) > core_->stream_stall_timeout_ms()) {
       failure_reason = "it answers, but no data has reached it for a long time";
     } else if (now_ms - last_write_at_ms_ >= core_->keepalive_ms) {
       peer_.link.request_keepalive();
@@ -243,10 +243,10 @@ inline void OutgoingPeerStream::tick() {
     peer_.link.tick(now_ms);
     if (core_->options.repeats_heartbeats) peer_.link.repeat_heartbeats(now_ms);
   }
-  if (overdue) return report_end("it broke");
+  if (overdue) return report_stream_ended("it broke");
   if (failure_reason != nullptr) return abort_call(failure_reason);
   ensure_heartbeat_stream();
-  write_next();
+  write_queued_frames();
 }
 
 inline void OutgoingPeerStream::abort_call(std::string reason) {
@@ -275,27 +275,28 @@ inline void OutgoingPeerStream::on_read(bool ok) {
     last_received_at_ms_ = core_->now_ms();
     state = state_;
   }
-  const Result<Frame> frame = to_frame(read_buffer_);
+  const Result<Frame> frame = frame_from_buffer(read_buffer_);
   if (!frame) {
     abort_call(frame.error().text);
   } else if ((state == State::kDialing) != frame->hello_reply.has_value()) {
     abort_call(frame->hello_reply ? "it answered the handshake twice"
                                   : "its first message is not an answer to the handshake");
   } else if (frame->hello_reply) {
-    on_reply(*frame->hello_reply, frame->stream_token);
+    on_hello_reply(*frame->hello_reply, frame->stream_token);
   } else if (frame->delivered_bytes != 0) {
     {
       const std::lock_guard lock(peer_.mutex);
-      if (!ended_at_ms_) peer_.link.delivered(frame->delivered_bytes, core_->now_ms());
+      if (!ended_at_ms_) peer_.link.on_bytes_acked(frame->delivered_bytes, core_->now_ms());
     }
-    write_next();
+    write_queued_frames();
   }
   read(read_buffer_);  // fails at once if the stream was canceled
 }
 
-inline void OutgoingPeerStream::on_reply(const HelloReply& reply, std::uint64_t stream_token) {
-  const std::string ip = host_port_of(context_.peer()).host;
-  if (reply.self.node_id != peer_.id && !core_->addresses->resolves_to(peer_.addr, ip))
+inline void OutgoingPeerStream::on_hello_reply(const HelloReply& reply,
+                                               std::uint64_t stream_token) {
+  const std::string ip = parse_grpc_address(context_.peer()).host;
+  if (reply.self.node_id != peer_.id && !core_->address_book->resolves_to(peer_.addr, ip))
     return abort_call("another node answers at " + ip);
   std::string refusal = reply.reason.empty() ? "it gave no reason" : reply.reason;
   if (reply.self.node_id != peer_.id) {
@@ -316,19 +317,19 @@ inline void OutgoingPeerStream::on_reply(const HelloReply& reply, std::uint64_t 
     state_ = refusal.empty() ? State::kUp : State::kRefused;
     last_write_at_ms_ = core_->now_ms();
     if (state_ == State::kUp) {
-      peer_.link.up(core_->now_ms(), reply.self.max_protocol_version);
+      peer_.link.on_connected(core_->now_ms(), reply.self.max_protocol_version);
       stream_token_ = stream_token;
       if (stream_token != 0) peer_.link.enable_send_window();
     }
   }
   if (!refusal.empty()) return context_.TryCancel();
-  core_->addresses->succeeded(peer_.addr, ip);
-  core_->notify_owner([&](PeerEvents& events, const Logger& log) {
+  core_->address_book->record_success(peer_.addr, ip);
+  core_->notify_event_handler([&](PeerEvents& events, const Logger& log) {
     log.info("peer is up", {{"peer", peer_.id}, {"addr", peer_.addr}});
     events.on_peer_up(peer_.id, reply.self);
   });
   ensure_heartbeat_stream();
-  write_next();
+  write_queued_frames();
 }
 
 inline void OutgoingPeerStream::on_done(const grpc::Status& status) {
@@ -341,21 +342,21 @@ inline void OutgoingPeerStream::on_done(const grpc::Status& status) {
   }
   const std::string& reason = status.error_message();
   if (reason.empty()) {
-    report_end("it ended the stream");
+    report_stream_ended("it ended the stream");
   } else {
-    report_end(dialing ? with_tls_advice(reason, *core_->security.get()) : reason);
+    report_stream_ended(dialing ? with_tls_advice(reason, *core_->security.get()) : reason);
   }
-  core_->forget<OutgoingRpc>(core_->outgoing_rpcs, this);
+  core_->unregister_stream<OutgoingRpc>(core_->outgoing_rpcs, this);
 }
 
 // The reason for ending the stream to a node that has left the cluster. This is not a fault.
-inline constexpr const char* kNoLongerPeer = "it is no longer a peer";
+inline constexpr const char* kPeerRemovedReason = "it is no longer a peer";
 
 // Reports how the stream ended, and allows the next dial. Later calls do nothing.
-inline void OutgoingPeerStream::report_end(const std::string& reason) {
+inline void OutgoingPeerStream::report_stream_ended(const std::string& reason) {
   State state{};
   bool should_log = false;
-  std::shared_ptr<OutgoingHeartbeats> heartbeats;
+  std::shared_ptr<OutgoingHeartbeatStream> heartbeats;
   {
     const std::lock_guard lock(peer_.mutex);
     if (std::exchange(is_end_reported_, true)) return;
@@ -365,16 +366,16 @@ inline void OutgoingPeerStream::report_end(const std::string& reason) {
     heartbeats = heartbeat_stream_.lock();
   }
   if (heartbeats) heartbeats->abort_call(reason);
-  if (state != State::kUp) core_->addresses->failed(peer_.addr);
+  if (state != State::kUp) core_->address_book->record_failure(peer_.addr);
   const std::string dns =
-      state == State::kDialing ? core_->addresses->lookup_error(peer_.addr) : "";
-  core_->notify_owner([&](PeerEvents& events, const Logger& log) {
+      state == State::kDialing ? core_->address_book->dns_error(peer_.addr) : "";
+  core_->notify_event_handler([&](PeerEvents& events, const Logger& log) {
     const char* what = state == State::kUp ? "peer is down"
                        : state == State::kDialing
                            ? "can't reach peer; still trying"
                            : "a peer refuses this node; trying again each second";
     // A refused handshake is logged by the PeerEvents handler, which knows whether it is temporary.
-    if (should_log && state != State::kRefused && end_reason_ != kNoLongerPeer) {
+    if (should_log && state != State::kRefused && end_reason_ != kPeerRemovedReason) {
       log.warn(what, {{"peer", peer_.id},
                       {"addr", peer_.addr},
                       {"reason", dns.empty() ? end_reason_ : end_reason_ + "; " + dns}});

@@ -4,7 +4,7 @@
 //   build the interpreter ──> save() ──> Image
 //   for each script: restore(image) ──> run ──> restore(image) ──> run ...
 //
-//   base                kScriptStart              end                           kMaxBytes
+//   base                kScriptRegionOffset              end                           kMaxBytes
 //    │ Head, interpreter │ what the script made    │ free                        │
 //
 // Every run starts from the same bytes. So no script can leave anything behind, and the memory that
@@ -41,7 +41,7 @@ class Arena {
  public:
   // The offset at which the memory of scripts begins. It is fixed, so that the interpreter's memory
   // below it can grow in a later release without changing the addresses that scripts see.
-  static constexpr std::uint32_t kScriptStart = 256 << 10;
+  static constexpr std::uint32_t kScriptRegionOffset = 256 << 10;
 
   // The size of an arena's address space, which bounds the memory of a script.
   static constexpr std::size_t kMaxBytes = 256 << 20;
@@ -54,34 +54,34 @@ class Arena {
   // Reserves address space for the next `count` arenas. Returns false if the system refuses.
   [[nodiscard]] static bool reserve(std::size_t count);
   // Returns whether the arena got its address space. If not, no other function may be called.
-  [[nodiscard]] bool is_open() const { return base_ != nullptr; }
+  [[nodiscard]] bool is_mapped() const { return base_ != nullptr; }
 
   // Frees all blocks.
   void clear();
   // Allocates, resizes or frees a block, like a lua_Alloc. `old_size` is the size that was
   // requested for `block`. Returns null if there is no room, which never happens if a block
   // shrinks.
-  [[nodiscard]] void* resize(void* block, std::size_t old_size, std::size_t size);
-  // Makes all later allocations start at kScriptStart. Returns false if the interpreter has already
+  [[nodiscard]] void* reallocate(void* block, std::size_t old_size, std::size_t size);
+  // Makes all later allocations start at kScriptRegionOffset. Returns false if the interpreter has already
   // grown beyond it.
-  [[nodiscard]] bool begin_scripts();
-  [[nodiscard]] std::size_t used_bytes() const { return head().end; }
-  // Sets the memory limit. It covers the arena, plus the memory outside the arena that hold()
+  [[nodiscard]] bool begin_script_region();
+  [[nodiscard]] std::size_t used_bytes() const { return allocator_state().end; }
+  // Sets the memory limit. It covers the arena, plus the memory outside the arena that try_charge_external_bytes()
   // counts.
   void set_limit(std::size_t bytes) { limit_bytes_ = std::min(bytes, kMaxBytes); }
   [[nodiscard]] std::size_t limit_bytes() const { return limit_bytes_; }
-  // Counts memory that a script needs outside the arena, until release_held(). Returns false, and
+  // Counts memory that a script needs outside the arena, until release_external_bytes(). Returns false, and
   // counts nothing, if there is no room.
-  [[nodiscard]] bool hold(std::size_t bytes) {
+  [[nodiscard]] bool try_charge_external_bytes(std::size_t bytes) {
     if (!has_room(bytes)) return false;
     external_bytes_ += bytes;
     return true;
   }
-  // Stops counting `bytes` of memory outside the arena, which hold() has counted.
-  void release_held(std::size_t bytes) { external_bytes_ -= bytes; }
+  // Stops counting `bytes` of memory outside the arena, which try_charge_external_bytes() has counted.
+  void release_external_bytes(std::size_t bytes) { external_bytes_ -= bytes; }
   // Returns the pages above kRetainedMemoryBytes to the operating system, if the last script has used any.
   // Call restore() before the arena is used again.
-  void return_to_system() {
+  void release_excess_pages() {
     if (std::exchange(peak_bytes_, 0) <= kRetainedMemoryBytes) return;
     (void)madvise(base_ + kRetainedMemoryBytes, kMaxBytes - kRetainedMemoryBytes, MADV_DONTNEED);
   }
@@ -103,7 +103,7 @@ class Arena {
   // The granularity of small blocks. Blocks up to kMaxSmallBlockBytes are carved out of chunks, and have one
   // free list per size class. Larger blocks are multiples of kPageBytes, and share one free list that is
   // sorted by address.
-  static constexpr std::size_t kSizeUnitBytes = 16;
+  static constexpr std::size_t kBlockGranularityBytes = 16;
   static constexpr std::size_t kLinearSizeClasses = 32;  // the size classes 16, 32, ... 512
   static constexpr std::size_t kMaxSmallBlockBytes = 32 << 10;
   // The number of size classes: the linear ones, plus four for each doubling up to kMaxSmallBlockBytes.
@@ -114,7 +114,7 @@ class Arena {
   static constexpr std::size_t kRetainedMemoryBytes = 2 << 20;
 
   // The allocator's state, which is stored at the start of the arena.
-  struct Head {
+  struct AllocatorState {
     Offset end = 0;              // the end of the last block
     Offset chunk = 0;            // the start of the unused part of the current chunk
     Offset chunk_end = 0;        // the end of the current chunk
@@ -130,7 +130,7 @@ class Arena {
 
   [[nodiscard]] static std::size_t size_class_of(std::size_t size) {
     const std::size_t units =
-        (std::max<std::size_t>(size, 1) + kSizeUnitBytes - 1) / kSizeUnitBytes;
+        (std::max<std::size_t>(size, 1) + kBlockGranularityBytes - 1) / kBlockGranularityBytes;
     if (units <= kLinearSizeClasses) return units - 1;
     // There are four size classes between 2^k units and the next power of two.
     const auto k = static_cast<std::size_t>(std::bit_width(units - 1)) - 1;
@@ -139,10 +139,10 @@ class Arena {
   }
 
   [[nodiscard]] static std::size_t size_class_bytes(std::size_t index) {
-    if (index < kLinearSizeClasses) return (index + 1) * kSizeUnitBytes;
+    if (index < kLinearSizeClasses) return (index + 1) * kBlockGranularityBytes;
     const std::size_t k = 5 + (index - kLinearSizeClasses) / 4;
     const std::size_t step = (index - kLinearSizeClasses) % 4;
-    return ((std::size_t{1} << k) + ((step + 1) << (k - 2))) * kSizeUnitBytes;
+    return ((std::size_t{1} << k) + ((step + 1) << (k - 2))) * kBlockGranularityBytes;
   }
   // Returns how many bytes an allocation of `size` bytes occupies.
   [[nodiscard]] static std::size_t allocated_size(std::size_t size) {
@@ -151,7 +151,9 @@ class Arena {
   }
 
   // Returns the allocator's bookkeeping data, which is stored at the start of the arena.
-  [[nodiscard]] Head& head() const { return *reinterpret_cast<Head*>(base_); }
+  [[nodiscard]] AllocatorState& allocator_state() const {
+    return *reinterpret_cast<AllocatorState*>(base_);
+  }
   [[nodiscard]] FreeBlock& free_block_at(Offset offset) const {
     return *reinterpret_cast<FreeBlock*>(base_ + offset);
   }
@@ -159,7 +161,7 @@ class Arena {
     return static_cast<Offset>(static_cast<const char*>(block) - base_);
   }
   [[nodiscard]] bool has_room(std::size_t size) const {
-    return size <= limit_bytes_ && head().end + external_bytes_ <= limit_bytes_ - size;
+    return size <= limit_bytes_ && allocator_state().end + external_bytes_ <= limit_bytes_ - size;
   }
   [[nodiscard]] Offset allocate(std::size_t size) {
     if (size > kMaxBytes) return 0;
@@ -169,28 +171,28 @@ class Arena {
 
   [[nodiscard]] Offset allocate_small(std::size_t size) {
     const std::size_t index = size_class_of(size);
-    Offset& free = head().small_free_lists[index];
+    Offset& free = allocator_state().small_free_lists[index];
     if (free != 0) {
       const Offset block = free;
       free = free_block_at(block).next;
       return block;
     }
     const std::size_t needed = size_class_bytes(index);
-    if (head().chunk_end - head().chunk < needed) {
+    if (allocator_state().chunk_end - allocator_state().chunk < needed) {
       const Offset chunk = allocate_large(kChunkBytes);  // the rest of the old chunk is wasted
       if (chunk == 0) return 0;
-      head().chunk = chunk;
-      head().chunk_end = static_cast<Offset>(chunk + kChunkBytes);
+      allocator_state().chunk = chunk;
+      allocator_state().chunk_end = static_cast<Offset>(chunk + kChunkBytes);
     }
-    const Offset block = head().chunk;
-    head().chunk += static_cast<Offset>(needed);
+    const Offset block = allocator_state().chunk;
+    allocator_state().chunk += static_cast<Offset>(needed);
     return block;
   }
 
   // Allocates a large block: the first free one that fits, or new memory. Returns 0 if there is no
   // room. A linear search suffices, because there are few large blocks.
   [[nodiscard]] Offset allocate_large(std::size_t size) {
-    Offset* link = &head().large_free_list;
+    Offset* link = &allocator_state().large_free_list;
     while (*link != 0 && free_block_at(*link).size < size) link = &free_block_at(*link).next;
     if (*link != 0) {
       const Offset block = *link;
@@ -203,24 +205,24 @@ class Arena {
       }
       return block;
     }
-    const Offset block = head().end;
+    const Offset block = allocator_state().end;
     if (!has_room(size)) return 0;
-    head().end += static_cast<Offset>(size);
-    peak_bytes_ = std::max<std::size_t>(peak_bytes_, head().end);
+    allocator_state().end += static_cast<Offset>(size);
+    peak_bytes_ = std::max<std::size_t>(peak_bytes_, allocator_state().end);
     return block;
   }
 
   // Frees a block that was allocated with this `size`.
-  void release(Offset block, std::size_t size) {
-    if (size > kMaxSmallBlockBytes) return release_large(block, allocated_size(size));
-    Offset& free = head().small_free_lists[size_class_of(size)];
+  void deallocate(Offset block, std::size_t size) {
+    if (size > kMaxSmallBlockBytes) return deallocate_large(block, allocated_size(size));
+    Offset& free = allocator_state().small_free_lists[size_class_of(size)];
     free_block_at(block).next = free;
     free = block;
   }
 
   // Frees a large block. Merges it with adjacent free blocks, and with the free memory at the end.
-  void release_large(Offset block, std::size_t size) {
-    Offset* link = &head().large_free_list;
+  void deallocate_large(Offset block, std::size_t size) {
+    Offset* link = &allocator_state().large_free_list;
     Offset* link_to_previous = nullptr;
     while (*link != 0 && *link < block) {
       link_to_previous = link;
@@ -237,8 +239,8 @@ class Arena {
       size += free_block_at(block).size;
       link = link_to_previous;
     }
-    if (next == 0 && block + size == head().end) {
-      head().end = block;
+    if (next == 0 && block + size == allocator_state().end) {
+      allocator_state().end = block;
       *link = 0;
       return;
     }
@@ -248,14 +250,15 @@ class Arena {
 
   // Returns the offset at which the used memory ends, which excludes the free part of the last
   // chunk. save() copies the memory up to this offset.
-  [[nodiscard]] Offset script_end() const {
-    return head().chunk_end == head().end ? head().chunk : head().end;
+  [[nodiscard]] Offset script_region_end() const {
+    return allocator_state().chunk_end == allocator_state().end ? allocator_state().chunk
+                                                                : allocator_state().end;
   }
 
   char* base_ = nullptr;
   std::size_t peak_bytes_ = 0;
   std::size_t limit_bytes_ = kMaxBytes;
-  // The memory that the script uses outside the arena; see hold().
+  // The memory that the script uses outside the arena; see try_charge_external_bytes().
   std::size_t external_bytes_ = 0;
 };
 
@@ -268,7 +271,7 @@ namespace arena_detail {
 // Maps address space that begins at a multiple of 4 GB. Returns null if the system refuses. The
 // first attempt lets the system choose an address. Later attempts ask for successively lower
 // multiples of 4 GB.
-inline char* map_addresses() {
+inline char* map_aligned_range() {
   constexpr std::uintptr_t kAlignment = std::uintptr_t{1} << 32;
   constexpr int kMaxAttempts = 1000;
   char* hint = nullptr;
@@ -290,7 +293,7 @@ struct ReservedRanges {
   std::mutex mutex;
   std::vector<char*> blocks;
 };
-inline ReservedRanges& reserve() {
+inline ReservedRanges& reserved_ranges() {
   static ReservedRanges instance;
   return instance;
 }
@@ -298,10 +301,10 @@ inline ReservedRanges& reserve() {
 }  // namespace arena_detail
 
 inline bool Arena::reserve(std::size_t count) {
-  arena_detail::ReservedRanges& reserve = arena_detail::reserve();
+  arena_detail::ReservedRanges& reserve = arena_detail::reserved_ranges();
   const std::lock_guard lock(reserve.mutex);
   while (reserve.blocks.size() < count) {
-    char* const block = arena_detail::map_addresses();
+    char* const block = arena_detail::map_aligned_range();
     if (block == nullptr) return false;
     reserve.blocks.push_back(block);
   }
@@ -309,29 +312,30 @@ inline bool Arena::reserve(std::size_t count) {
 }
 
 inline Arena::Arena() {
-  arena_detail::ReservedRanges& reserve = arena_detail::reserve();
+  arena_detail::ReservedRanges& reserve = arena_detail::reserved_ranges();
   const std::lock_guard lock(reserve.mutex);
   if (reserve.blocks.empty()) {
-    base_ = arena_detail::map_addresses();
+    base_ = arena_detail::map_aligned_range();
   } else {
     base_ = reserve.blocks.back();
     reserve.blocks.pop_back();
   }
-  if (is_open()) clear();
+  if (is_mapped()) clear();
 }
 
 inline void Arena::clear() {
-  head() = Head{};
-  head().end = static_cast<Offset>((sizeof(Head) + kPageBytes - 1) / kPageBytes * kPageBytes);
+  allocator_state() = AllocatorState{};
+  allocator_state().end =
+      static_cast<Offset>((sizeof(AllocatorState) + kPageBytes - 1) / kPageBytes * kPageBytes);
 }
 
 inline Arena::~Arena() {
-  if (is_open()) munmap(base_, kMaxBytes);
+  if (is_mapped()) munmap(base_, kMaxBytes);
 }
 
-inline void* Arena::resize(void* block, std::size_t old_size, std::size_t size) {
+inline void* Arena::reallocate(void* block, std::size_t old_size, std::size_t size) {
   if (size == 0) {
-    if (block != nullptr) release(offset_of(block), old_size);
+    if (block != nullptr) deallocate(offset_of(block), old_size);
     return nullptr;
   }
   if (block != nullptr && allocated_size(old_size) == allocated_size(size)) return block;
@@ -340,32 +344,32 @@ inline void* Arena::resize(void* block, std::size_t old_size, std::size_t size) 
   char* const moved = base_ + taken;
   if (block != nullptr) {
     std::memcpy(moved, block, std::min(old_size, size));
-    release(offset_of(block), old_size);
+    deallocate(offset_of(block), old_size);
   }
   return moved;
 }
 
-inline bool Arena::begin_scripts() {
-  Head& now = head();
-  if (now.end >= kScriptStart) return false;
-  Head next;
+inline bool Arena::begin_script_region() {
+  AllocatorState& now = allocator_state();
+  if (now.end >= kScriptRegionOffset) return false;
+  AllocatorState next;
   next.interpreter_end = now.end;
-  next.end = kScriptStart;
+  next.end = kScriptRegionOffset;
   now = next;
-  peak_bytes_ = kScriptStart;
+  peak_bytes_ = kScriptRegionOffset;
   return true;
 }
 
 inline Arena::Image Arena::save() const {
-  return {std::string(base_, head().interpreter_end),
-          std::string(base_ + kScriptStart, script_end() - kScriptStart)};
+  return {std::string(base_, allocator_state().interpreter_end),
+          std::string(base_ + kScriptRegionOffset, script_region_end() - kScriptRegionOffset)};
 }
 
 inline void Arena::restore(const Image& image) {
-  return_to_system();
+  release_excess_pages();
   std::memcpy(base_, image.interpreter.data(), image.interpreter.size());
-  std::memcpy(base_ + kScriptStart, image.script.data(), image.script.size());
-  peak_bytes_ = head().end;
+  std::memcpy(base_ + kScriptRegionOffset, image.script.data(), image.script.size());
+  peak_bytes_ = allocator_state().end;
 }
 
 }  // namespace seshat::script

@@ -13,12 +13,12 @@
 namespace seshat::script {
 
 #ifdef SESHAT_WITH_LUA
-inline constexpr bool kIsAvailable = true;
+inline constexpr bool kIsLuaAvailable = true;
 #else
-inline constexpr bool kIsAvailable = false;
+inline constexpr bool kIsLuaAvailable = false;
 #endif
 
-inline constexpr std::string_view kNotAvailable =
+inline constexpr std::string_view kLuaUnavailableError =
     "ERR this program was built without Lua, so it can't run scripts; `make help` says how to "
     "build it with Lua";
 

@@ -37,21 +37,21 @@
 namespace seshat::script {
 
 // The names of a script and of a library in error messages.
-inline constexpr const char* kScriptName = "@user_script";
-inline constexpr const char* kLibraryName = "@user_function";
+inline constexpr const char* kScriptChunkName = "@user_script";
+inline constexpr const char* kLibraryChunkName = "@user_function";
 
 // Pushes what tostring() returns for the value at `index`.
 inline void push_as_text(lua_State* lua, int index) {
   if (luaL_callmeta(lua, index, "__tostring") != 0) return;
   switch (lua_type(lua, index)) {
     case LUA_TNUMBER:
-      return push_text(lua, number_text(lua, lua_tonumber(lua, index)));
+      return push_string(lua, format_lua_number(lua, lua_tonumber(lua, index)));
     case LUA_TSTRING:
       return lua_pushvalue(lua, index);
     case LUA_TBOOLEAN:
-      return push_text(lua, lua_toboolean(lua, index) != 0 ? "true" : "false");
+      return push_string(lua, lua_toboolean(lua, index) != 0 ? "true" : "false");
     case LUA_TNIL:
-      return push_text(lua, "nil");
+      return push_string(lua, "nil");
     default:
       break;
   }
@@ -69,7 +69,7 @@ inline void push_as_text(lua_State* lua, int index) {
 namespace base_library {
 
 // Implements Lua's tostring().
-inline int to_text(lua_State* lua) {
+inline int tostring(lua_State* lua) {
   luaL_checkany(lua, 1);
   push_as_text(lua, 1);
   return 1;
@@ -93,7 +93,7 @@ inline void unwrap_error_table(lua_State* lua) {
 inline int protected_call(lua_State* lua) {
   luaL_checkany(lua, 1);
   const int status = lua_pcall(lua, lua_gettop(lua) - 1, LUA_MULTRET, 0);
-  rethrow_stop_or_charge_error(lua, status != 0);
+  finish_protected_call(lua, status != 0);
   if (status != 0) unwrap_error_table(lua);
   lua_pushboolean(lua, status == 0 ? 1 : 0);
   lua_insert(lua, 1);
@@ -106,7 +106,7 @@ inline int protected_call_with_handler(lua_State* lua) {
   lua_settop(lua, 2);
   lua_insert(lua, 1);  // move the error handler below the function to call
   const int status = lua_pcall(lua, 0, LUA_MULTRET, 1);
-  rethrow_stop_or_charge_error(lua, status != 0);
+  finish_protected_call(lua, status != 0);
   lua_pushboolean(lua, status == 0 ? 1 : 0);
   lua_replace(lua, 1);
   return lua_gettop(lua);
@@ -130,11 +130,11 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
   std::string_view& rest = *static_cast<std::string_view*>(data);
   *size = 0;
   if (rest.empty()) return nullptr;
-  const vm::ChainStats chains = vm::measure_compiler_hash_chains(lua);
-  if (chains.longest == vm::ChainStats::kMaxLength) stop(lua, Stop::kSteps);
+  const vm::HashChainStats chains = vm::measure_compiler_hash_chains(lua);
+  if (chains.longest == vm::HashChainStats::kMaxLength) stop_script(lua, StopReason::kStepLimit);
   const std::size_t taken = std::min(rest.size(), std::max(kMinPieceBytes, chains.buckets / 4));
-  charge(lua, chains.buckets / kBucketsPerStep + kStepsPerSourceByte * taken +
-                  taken / kMinBytesPerIdentifier * steps_of_collisions(chains.longest));
+  charge_steps(lua, chains.buckets / kBucketsPerStep + kStepsPerSourceByte * taken +
+                        taken / kMinBytesPerIdentifier * hash_collision_steps(chains.longest));
   const char* const piece = rest.data();
   rest.remove_prefix(taken);
   *size = taken;
@@ -151,8 +151,8 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
   const auto is_replaced = [](char c) { return kReplacedOperators.find(c) != std::string::npos; };
   const auto operators = static_cast<std::size_t>(std::ranges::count_if(text, is_replaced));
   if (operators == 0) return std::nullopt;
-  charge(lua, kStepsPerByte * text.size() + kStepsPerOperator * operators);
-  return with_operator_calls(text);
+  charge_steps(lua, kStepsPerByte * text.size() + kStepsPerOperator * operators);
+  return rewrite_operators_as_calls(text);
 }
 
 // Compiles `text` and pushes the function, or the error message. Returns a Lua status code. Call
@@ -166,7 +166,7 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
 // the chunk too early.
 [[nodiscard]] inline int compile(lua_State* lua, std::string_view text, const char* chunk_name) {
   if (text.starts_with(LUA_SIGNATURE[0])) {
-    push_text(lua, "attempt to load a binary chunk");
+    push_string(lua, "attempt to load a binary chunk");
     return LUA_ERRSYNTAX;
   }
   const std::optional<std::string> rewritten = replace_operators(lua, text);
@@ -180,7 +180,7 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
 // Leaves the result of a compilation on the Lua stack: the function, or nil and the error message.
 // Returns the number of these values.
 inline int push_load_result(lua_State* lua, int status) {
-  rethrow_stop_or_charge_error(lua, status != 0);
+  finish_protected_call(lua, status != 0);
   if (status == 0) return 1;
   lua_pushnil(lua);
   lua_insert(lua, -2);
@@ -188,7 +188,7 @@ inline int push_load_result(lua_State* lua, int status) {
 }
 
 inline int load_string(lua_State* lua) {
-  const std::string_view text = text_argument(lua, 1);
+  const std::string_view text = string_argument(lua, 1);
   return push_load_result(lua, compile(lua, text, luaL_optstring(lua, 2, text.data())));
 }
 
@@ -201,8 +201,8 @@ inline int load_from_function(lua_State* lua) {
     lua_pushvalue(lua, 1);
     lua_call(lua, 0, 1);
     if (lua_isnil(lua, -1)) break;
-    if (lua_isstring(lua, -1) == 0) raise(lua, "reader function must return a string");
-    const std::string_view piece = text_at(lua, -1);
+    if (lua_isstring(lua, -1) == 0) raise_error(lua, "reader function must return a string");
+    const std::string_view piece = string_at(lua, -1);
     if (piece.empty()) break;
     text.append(piece);
     lua_pop(lua, 1);
@@ -242,8 +242,8 @@ inline int next(lua_State* lua) {
     begin_traversal(lua, 1);
     lua_pop(lua, 1);
   }
-  if (next_key(lua, 1)) {
-    if (!is_small) traversal_cursors.note(table, key_identity(lua, -2));
+  if (next_table_entry(lua, 1)) {
+    if (!is_small) traversal_cursors.set_last_returned_key(table, key_identity(lua, -2));
     return 2;
   }
   lua_pushnil(lua);
@@ -297,13 +297,13 @@ inline int ipairs(lua_State* lua) {
 inline int unpack(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
   const std::int64_t first = integer_argument(lua, 2, 1);
-  const std::int64_t last = integer_argument(lua, 3, list_size(lua, 1));
+  const std::int64_t last = integer_argument(lua, 3, table_length(lua, 1));
   if (first > last) return 0;
   constexpr std::int64_t kMaxIndex = std::numeric_limits<int>::max();
   const bool fits = first >= -kMaxIndex && last <= kMaxIndex && last - first < kMaxIndex;
   const auto count = static_cast<int>(fits ? last - first + 1 : 0);
-  if (!fits || lua_checkstack(lua, count) == 0) raise(lua, "too many results to unpack");
-  charge(lua, static_cast<std::uint64_t>(count));
+  if (!fits || lua_checkstack(lua, count) == 0) raise_error(lua, "too many results to unpack");
+  charge_steps(lua, static_cast<std::uint64_t>(count));
   charge_item_lookups(lua, 1, first, last);
   for (std::int64_t i = first; i <= last; ++i) lua_rawgeti(lua, 1, static_cast<int>(i));
   return count;
@@ -315,7 +315,7 @@ inline constexpr std::string_view kSpaces = " \f\n\r\t\v";
 
 // Parses `text` as an integer in `base`, as strtoul() does, and pushes it. Returns false if `text`
 // is not an integer.
-inline bool push_integer(lua_State* lua, std::string_view text, int base) {
+inline bool parse_and_push_integer(lua_State* lua, std::string_view text, int base) {
   const std::size_t first = text.find_first_not_of(kSpaces);
   if (first == text.npos) return false;
   text = text.substr(first, text.find_last_not_of(kSpaces) + 1 - first);
@@ -339,16 +339,16 @@ inline bool push_integer(lua_State* lua, std::string_view text, int base) {
 inline int to_number(lua_State* lua) {
   const std::int64_t base = integer_argument(lua, 2, 10);
   luaL_checkany(lua, 1);
-  if (lua_type(lua, 1) == LUA_TSTRING) charge(lua, lua_objlen(lua, 1) / kCharactersPerStep);
+  if (lua_type(lua, 1) == LUA_TSTRING) charge_steps(lua, lua_objlen(lua, 1) / kCharactersPerStep);
   if (base == 10) {
     if (lua_isnumber(lua, 1) != 0) {
       lua_pushnumber(lua, lua_tonumber(lua, 1));
       return 1;
     }
   } else {
-    const std::string_view text = text_argument(lua, 1);
+    const std::string_view text = string_argument(lua, 1);
     luaL_argcheck(lua, 2 <= base && base <= 36, 2, "base out of range");
-    if (push_integer(lua, text, static_cast<int>(base))) return 1;
+    if (parse_and_push_integer(lua, text, static_cast<int>(base))) return 1;
   }
   lua_pushnil(lua);
   return 1;
@@ -364,7 +364,7 @@ inline int collect_garbage_stub(lua_State* lua) {
 inline constexpr int kResumeFailed = -1;
 
 // Returns the status of the coroutine `thread`, as coroutine.status() reports it.
-[[nodiscard]] inline const char* status_of(lua_State* lua, lua_State* thread) {
+[[nodiscard]] inline const char* coroutine_status_name(lua_State* lua, lua_State* thread) {
   if (lua == thread) return "running";
   if (lua_status(thread) == LUA_YIELD) return "suspended";
   if (lua_status(thread) != 0) return "dead";
@@ -375,27 +375,27 @@ inline constexpr int kResumeFailed = -1;
 
 // Resumes `thread` with the arguments at the top of the stack. Returns how many results were
 // pushed, or kResumeFailed with the error at the top.
-inline int resume(lua_State* lua, lua_State* thread, int arguments) {
-  if (std::string_view(status_of(lua, thread)) != "suspended") {
-    lua_pushfstring(lua, "cannot resume %s coroutine", status_of(lua, thread));
+inline int resume_with_arguments(lua_State* lua, lua_State* thread, int arguments) {
+  if (std::string_view(coroutine_status_name(lua, thread)) != "suspended") {
+    lua_pushfstring(lua, "cannot resume %s coroutine", coroutine_status_name(lua, thread));
     return kResumeFailed;
   }
-  if (lua_checkstack(thread, arguments) == 0) raise(lua, "too many arguments to resume");
+  if (lua_checkstack(thread, arguments) == 0) raise_error(lua, "too many arguments to resume");
   Runtime& runtime = Runtime::of(lua);
-  charge(lua, 32 + static_cast<std::uint64_t>(arguments));
+  charge_steps(lua, 32 + static_cast<std::uint64_t>(arguments));
   lua_xmove(lua, thread, arguments);
   lua_setlevel(lua, thread);
   runtime.set_current_thread(thread);
   const int status = lua_resume(thread, arguments);
   runtime.set_current_thread(lua);
-  rethrow_stop_or_charge_error(lua, status != 0 && status != LUA_YIELD);
+  finish_protected_call(lua, status != 0 && status != LUA_YIELD);
   if (status != 0 && status != LUA_YIELD) {
     lua_xmove(thread, lua, 1);
     return kResumeFailed;
   }
   const int results = lua_gettop(thread);
-  charge(lua, static_cast<std::uint64_t>(results));
-  if (lua_checkstack(lua, results + 1) == 0) raise(lua, "too many results to resume");
+  charge_steps(lua, static_cast<std::uint64_t>(results));
+  if (lua_checkstack(lua, results + 1) == 0) raise_error(lua, "too many results to resume");
   lua_xmove(thread, lua, results);
   return results;
 }
@@ -403,23 +403,23 @@ inline int resume(lua_State* lua, lua_State* thread, int arguments) {
 // Implements coroutine.create(). It charges work to the script in advance, because a coroutine may
 // end before the instruction-counting hook first runs.
 inline int create_coroutine(lua_State* lua) {
-  charge(lua, Runtime::kMaxHookInterval);
+  charge_steps(lua, Runtime::kMaxHookInterval);
   luaL_argcheck(lua, lua_isfunction(lua, 1) && lua_iscfunction(lua, 1) == 0, 1,
                 "Lua function expected");
   lua_State* const thread = lua_newthread(lua);
   // Choose a new interval for the instruction-counting hook. Otherwise, the hook would sample the
   // same instruction in every coroutine.
-  Runtime::of(lua).set_hook_interval(thread);
+  Runtime::of(lua).schedule_metering_hook(thread);
   lua_pushvalue(lua, 1);
   lua_xmove(lua, thread, 1);
   return 1;
 }
 
-// Implements coroutine.resume().
-inline int resume_thread(lua_State* lua) {
+// Implements coroutine.resume_with_arguments().
+inline int resume_coroutine(lua_State* lua) {
   lua_State* const thread = lua_tothread(lua, 1);
   luaL_argcheck(lua, thread != nullptr, 1, "coroutine expected");
-  const int results = resume(lua, thread, lua_gettop(lua) - 1);
+  const int results = resume_with_arguments(lua, thread, lua_gettop(lua) - 1);
   lua_pushboolean(lua, results == kResumeFailed ? 0 : 1);
   lua_insert(lua, results == kResumeFailed ? -2 : -(results + 1));
   return results == kResumeFailed ? 2 : results + 1;
@@ -427,9 +427,9 @@ inline int resume_thread(lua_State* lua) {
 
 // Implements the function that coroutine.wrap() returns: resumes the coroutine and rethrows its
 // errors.
-inline int resume_wrapped(lua_State* lua) {
+inline int resume_wrapped_coroutine(lua_State* lua) {
   lua_State* const thread = lua_tothread(lua, lua_upvalueindex(1));
-  const int results = resume(lua, thread, lua_gettop(lua));
+  const int results = resume_with_arguments(lua, thread, lua_gettop(lua));
   if (results != kResumeFailed) return results;
   if (lua_isstring(lua, -1) != 0) {
     luaL_where(lua, 1);
@@ -441,7 +441,7 @@ inline int resume_wrapped(lua_State* lua) {
 
 inline int wrap_coroutine(lua_State* lua) {
   create_coroutine(lua);
-  lua_pushcclosure(lua, &resume_wrapped, 1);
+  lua_pushcclosure(lua, &resume_wrapped_coroutine, 1);
   return 1;
 }
 
@@ -449,7 +449,7 @@ inline int wrap_coroutine(lua_State* lua) {
 inline int status(lua_State* lua) {
   lua_State* const thread = lua_tothread(lua, 1);
   luaL_argcheck(lua, thread != nullptr, 1, "coroutine expected");
-  lua_pushstring(lua, status_of(lua, thread));
+  lua_pushstring(lua, coroutine_status_name(lua, thread));
   return 1;
 }
 
@@ -460,7 +460,7 @@ inline void open_base_library(lua_State* lua) {
   lua_pushcfunction(lua, &luaopen_base);
   lua_call(lua, 0, 0);
   lua_pushvalue(lua, LUA_GLOBALSINDEX);
-  add_functions(lua, {{"tostring", &lib::to_text},
+  add_functions(lua, {{"tostring", &lib::tostring},
                       {"tonumber", &lib::to_number},
                       {"pcall", &lib::protected_call},
                       {"xpcall", &lib::protected_call_with_handler},
@@ -484,7 +484,7 @@ inline void open_base_library(lua_State* lua) {
   }
   lua_getfield(lua, -1, "coroutine");
   add_functions(lua, {{"create", &lib::create_coroutine},
-                      {"resume", &lib::resume_thread},
+                      {"resume", &lib::resume_coroutine},
                       {"wrap", &lib::wrap_coroutine},
                       {"status", &lib::status}});
   lua_pop(lua, 2);

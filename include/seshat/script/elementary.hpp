@@ -28,7 +28,7 @@ struct DoubleDouble {
   double high = 0;
   double low = 0;
   // Returns the nearest double.
-  [[nodiscard]] double rounded() const { return high + low; }
+  [[nodiscard]] double to_double() const { return high + low; }
 };
 
 // Returns a + b as the rounded sum and its rounding error (Knuth's TwoSum).
@@ -38,7 +38,7 @@ inline DoubleDouble exact_sum(double a, double b) {
   return {sum, (a - (sum - b_part)) + (b - b_part)};
 }
 // Returns high + low as a pair: the rounded sum and its rounding error.
-inline DoubleDouble normalized(double high, double low) {
+inline DoubleDouble fast_two_sum(double high, double low) {
   const double sum = high + low;
   return {sum, low - (sum - high)};
 }
@@ -46,14 +46,14 @@ inline DoubleDouble operator-(DoubleDouble a) { return {-a.high, -a.low}; }
 inline DoubleDouble operator+(DoubleDouble a, DoubleDouble b) {
   const DoubleDouble sum = exact_sum(a.high, b.high);
   const DoubleDouble low_sum = exact_sum(a.low, b.low);
-  const DoubleDouble both = normalized(sum.high, sum.low + low_sum.high);
-  return normalized(both.high, both.low + low_sum.low);
+  const DoubleDouble both = fast_two_sum(sum.high, sum.low + low_sum.high);
+  return fast_two_sum(both.high, both.low + low_sum.low);
 }
 inline DoubleDouble operator-(DoubleDouble a, DoubleDouble b) { return a + -b; }
 inline DoubleDouble operator*(DoubleDouble a, DoubleDouble b) {
   const double product = a.high * b.high;
   const double error = std::fma(a.high, b.high, -product);
-  return normalized(product, std::fma(a.high, b.low, std::fma(a.low, b.high, error)));
+  return fast_two_sum(product, std::fma(a.high, b.low, std::fma(a.low, b.high, error)));
 }
 inline DoubleDouble operator/(DoubleDouble a, DoubleDouble b) {
   const DoubleDouble first{a.high / b.high, 0};
@@ -82,7 +82,7 @@ inline constexpr double kExpUnderflowBelow = -746;
 
 // Returns e^x, which must not overflow. Splits x into k * log 2 + r, and computes e^r as
 // (e^(r/256))^256.
-inline DoubleDouble wide_exp(DoubleDouble x) {
+inline DoubleDouble double_double_exp(DoubleDouble x) {
   constexpr int kHalvings = 8;
   const double k = std::nearbyint(x.high / kLn2.high);
   DoubleDouble r = x - DoubleDouble{k, 0} * kLn2;
@@ -101,7 +101,7 @@ inline DoubleDouble wide_exp(DoubleDouble x) {
 }
 
 // Returns x + x * square / 3 + x * square^2 / 5 + ..., up to the term with the divisor `last`.
-inline DoubleDouble odd_series(DoubleDouble x, DoubleDouble square, int last) {
+inline DoubleDouble sum_odd_power_series(DoubleDouble x, DoubleDouble square, int last) {
   DoubleDouble power = x;
   DoubleDouble sum = x;
   for (int i = 3; i <= last; i += 2) {
@@ -112,7 +112,7 @@ inline DoubleDouble odd_series(DoubleDouble x, DoubleDouble square, int last) {
 }
 
 // Returns log x. Splits x into m * 2^k with m near 1; then log m = 2 artanh((m - 1) / (m + 1)).
-inline DoubleDouble wide_log(double x) {
+inline DoubleDouble double_double_log(double x) {
   int k = 0;
   double m = std::frexp(x, &k);
   if (m < 0.7071067811865476) {
@@ -120,15 +120,15 @@ inline DoubleDouble wide_log(double x) {
     --k;
   }
   const DoubleDouble z = (DoubleDouble{m, 0} - DoubleDouble{1, 0}) / exact_sum(m, 1);
-  const DoubleDouble sum = odd_series(z, z * z, 45);
+  const DoubleDouble sum = sum_odd_power_series(z, z * z, 45);
   return sum + sum + DoubleDouble{static_cast<double>(k), 0} * kLn2;
 }
 
 // Evaluates the polynomial first[0] + first[1] x + ... + tail[0] x^n + ..., where n is the size of
 // `first`. The terms of `tail` must be so small that their rounding errors do not matter.
 template <std::size_t kFirst, std::size_t kTail>
-DoubleDouble polynomial(DoubleDouble x, const std::array<DoubleDouble, kFirst>& first,
-                        const std::array<double, kTail>& tail) {
+DoubleDouble evaluate_polynomial(DoubleDouble x, const std::array<DoubleDouble, kFirst>& first,
+                                 const std::array<double, kTail>& tail) {
   double small = 0;
   for (std::size_t i = kTail; i-- > 0;) small = small * x.high + tail[i];
   DoubleDouble sum{small, 0};
@@ -138,7 +138,7 @@ DoubleDouble polynomial(DoubleDouble x, const std::array<DoubleDouble, kFirst>& 
 
 // Returns the Taylor coefficients 1 / begin!, -1 / (begin + 2)!, 1 / (begin + 4)!, ...
 template <std::size_t kCount>
-constexpr std::array<double, kCount> alternating_factorials(int begin) {
+constexpr std::array<double, kCount> sin_cos_coefficients(int begin) {
   std::array<double, kCount> terms{};
   double term = 1;
   for (int i = 2; i <= begin; ++i) term /= i;
@@ -153,23 +153,24 @@ constexpr std::array<double, kCount> alternating_factorials(int begin) {
 // Returns sin x for -pi/4 <= x <= pi/4.
 inline DoubleDouble sin_near_0(DoubleDouble x) {
   // The first Taylor coefficients, in extra precision: -1/3!, 1/5! and -1/7!.
-  static constexpr std::array kFirst = {
+  static constexpr std::array kLeadingCoefficients = {
       DoubleDouble{-0.16666666666666666, -9.25185853854297e-18},
       DoubleDouble{0.008333333333333333, 1.1564823173178714e-19},
       DoubleDouble{-0.0001984126984126984, -1.7209558293420705e-22}};
   // The remaining Taylor coefficients, for which plain doubles are precise enough.
-  static constexpr std::array kTail = alternating_factorials<8>(9);
+  static constexpr std::array kTailCoefficients = sin_cos_coefficients<8>(9);
   const DoubleDouble square = x * x;
-  return x + x * square * polynomial(square, kFirst, kTail);
+  return x + x * square * evaluate_polynomial(square, kLeadingCoefficients, kTailCoefficients);
 }
 // Returns cos x for -pi/4 <= x <= pi/4.
 inline DoubleDouble cos_near_0(DoubleDouble x) {
-  static constexpr std::array kFirst = {DoubleDouble{-0.5, 0},
-                                        DoubleDouble{0.041666666666666664, 2.3129646346357427e-18},
-                                        DoubleDouble{-0.001388888888888889, 5.300543954373577e-20}};
-  static constexpr std::array kTail = alternating_factorials<8>(8);
+  static constexpr std::array kLeadingCoefficients = {
+      DoubleDouble{-0.5, 0}, DoubleDouble{0.041666666666666664, 2.3129646346357427e-18},
+      DoubleDouble{-0.001388888888888889, 5.300543954373577e-20}};
+  static constexpr std::array kTailCoefficients = sin_cos_coefficients<8>(8);
   const DoubleDouble square = x * x;
-  return DoubleDouble{1, 0} + square * polynomial(square, kFirst, kTail);
+  return DoubleDouble{1, 0} +
+         square * evaluate_polynomial(square, kLeadingCoefficients, kTailCoefficients);
 }
 
 // Returns the coefficients of the series asin x = x + x^3 / 6 + 3 x^5 / 40 + ..., starting at the
@@ -188,25 +189,26 @@ constexpr std::array<double, kCount> arcsine_coefficients(int begin, double fact
 
 // Returns asin x for 0 <= x <= 1/2. `square` is x^2.
 inline DoubleDouble asin_near_0(DoubleDouble x, DoubleDouble square) {
-  static constexpr std::array kFirst = {DoubleDouble{0.16666666666666666, 9.25185853854297e-18},
-                                        DoubleDouble{0.075, 2.7755575615628915e-18},
-                                        DoubleDouble{0.044642857142857144, -9.912705577010326e-19},
-                                        DoubleDouble{0.030381944444444444, 3.854941057726238e-19},
-                                        DoubleDouble{0.022372159090909092, -9.462128050782583e-19}};
-  static constexpr std::array kTail = arcsine_coefficients<28>(6, 0.022372159090909092);
-  return x + x * square * polynomial(square, kFirst, kTail);
+  static constexpr std::array kLeadingCoefficients = {
+      DoubleDouble{0.16666666666666666, 9.25185853854297e-18},
+      DoubleDouble{0.075, 2.7755575615628915e-18},
+      DoubleDouble{0.044642857142857144, -9.912705577010326e-19},
+      DoubleDouble{0.030381944444444444, 3.854941057726238e-19},
+      DoubleDouble{0.022372159090909092, -9.462128050782583e-19}};
+  static constexpr std::array kTailCoefficients = arcsine_coefficients<28>(6, 0.022372159090909092);
+  return x + x * square * evaluate_polynomial(square, kLeadingCoefficients, kTailCoefficients);
 }
 
 // An angle, split into a number of right angles and a remainder between -pi/4 and pi/4.
-struct Angle {
+struct ReducedAngle {
   DoubleDouble remainder;
   int right_angles = 0;
 };
 // Splits `x`, in radians, into a multiple of pi / 2 and a remainder.
-inline Angle reduce_angle(double x) {
+inline ReducedAngle reduce_angle(double x) {
   // Angles above this limit are first reduced with fmod(), which loses precision.
-  constexpr double kExactBelow = 1e15;
-  if (std::abs(x) > kExactBelow) x = std::fmod(x, 4 * kHalfPi.high);
+  constexpr double kMaxExactAngle = 1e15;
+  if (std::abs(x) > kMaxExactAngle) x = std::fmod(x, 4 * kHalfPi.high);
   const double k = std::nearbyint(x / kHalfPi.high);
   // Subtract k * pi / 2. For precision, pi / 2 is a sum of three doubles; multiply and subtract
   // them one by one, the largest first.
@@ -221,43 +223,43 @@ inline Angle reduce_angle(double x) {
 }
 
 // Returns the sine of `angle` in double-double precision.
-inline DoubleDouble wide_sin(const Angle& angle) {
+inline DoubleDouble double_double_sin(const ReducedAngle& angle) {
   const DoubleDouble result =
       angle.right_angles % 2 == 0 ? sin_near_0(angle.remainder) : cos_near_0(angle.remainder);
   return angle.right_angles < 2 ? result : -result;
 }
 // Returns the cosine in double-double precision, as sin(angle + pi/2).
-inline DoubleDouble wide_cos(Angle angle) {
+inline DoubleDouble double_double_cos(ReducedAngle angle) {
   angle.right_angles = (angle.right_angles + 1) % 4;
-  return wide_sin(angle);
+  return double_double_sin(angle);
 }
 
 // Returns atan x for 0 <= x <= 1. Applies atan x = 2 atan(x / (1 + sqrt(1 + x^2))) until x is small
 // enough for the series.
-inline DoubleDouble wide_atan(DoubleDouble x) {
+inline DoubleDouble double_double_atan(DoubleDouble x) {
   constexpr int kHalvings = 3;
   const DoubleDouble one{1, 0};
   for (int i = 0; i < kHalvings; ++i) x = x / (one + double_double_sqrt(one + x * x));
-  DoubleDouble sum = odd_series(x, -(x * x), 35);
+  DoubleDouble sum = sum_odd_power_series(x, -(x * x), 35);
   for (int i = 0; i < kHalvings; ++i) sum = sum + sum;
   return sum;
 }
 
 // Returns the polar angle of (x, y), from 0 to pi / 2. Requires x, y >= 0, and not both 0.
 inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
-  return y.high <= x.high ? wide_atan(y / x) : kHalfPi - wide_atan(x / y);
+  return y.high <= x.high ? double_double_atan(y / x) : kHalfPi - double_double_atan(x / y);
 }
 
 [[nodiscard]] inline double exp(double x) {
   if (std::isnan(x)) return kNan;
   if (x > kExpOverflowAbove) return kInfinity;
-  return x < kExpUnderflowBelow ? 0 : wide_exp({x, 0}).rounded();
+  return x < kExpUnderflowBelow ? 0 : double_double_exp({x, 0}).to_double();
 }
 
 [[nodiscard]] inline double log(double x) {
   if (std::isnan(x) || x < 0) return kNan;
   if (x == 0) return -kInfinity;
-  return std::isinf(x) ? x : wide_log(x).rounded();
+  return std::isinf(x) ? x : double_double_log(x).to_double();
 }
 
 // Returns x^y. Zeros, infinities and NaN are handled as in the C standard.
@@ -271,39 +273,39 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   if (magnitude == 0 || std::isinf(magnitude))
     return (magnitude == 0) == (y < 0) ? sign * kInfinity : sign * 0.0;
   if (x < 0 && std::trunc(y) != y) return kNan;
-  const DoubleDouble exponent = wide_log(magnitude) * DoubleDouble{y, 0};
+  const DoubleDouble exponent = double_double_log(magnitude) * DoubleDouble{y, 0};
   if (std::isnan(exponent.high) || exponent.high > kExpOverflowAbove ||
       exponent.high < kExpUnderflowBelow) {
     return (magnitude > 1) == (y > 0) ? sign * kInfinity : sign * 0.0;
   }
-  return sign * wide_exp(exponent).rounded();
+  return sign * double_double_exp(exponent).to_double();
 }
 
 [[nodiscard]] inline double log10(double x) {
   if (std::isnan(x) || x <= 0 || std::isinf(x)) return log(x);
-  return (wide_log(x) / kLn10).rounded();
+  return (double_double_log(x) / kLn10).to_double();
 }
 
 [[nodiscard]] inline double sin(double x) {
   if (!std::isfinite(x)) return kNan;
-  return x == 0 ? x : wide_sin(reduce_angle(x)).rounded();
+  return x == 0 ? x : double_double_sin(reduce_angle(x)).to_double();
 }
 
 [[nodiscard]] inline double cos(double x) {
-  return std::isfinite(x) ? wide_cos(reduce_angle(x)).rounded() : kNan;
+  return std::isfinite(x) ? double_double_cos(reduce_angle(x)).to_double() : kNan;
 }
 
 [[nodiscard]] inline double tan(double x) {
   if (!std::isfinite(x)) return kNan;
   if (x == 0) return x;
-  const Angle angle = reduce_angle(x);
-  return (wide_sin(angle) / wide_cos(angle)).rounded();
+  const ReducedAngle angle = reduce_angle(x);
+  return (double_double_sin(angle) / double_double_cos(angle)).to_double();
 }
 
 [[nodiscard]] inline double atan(double x) {
   if (std::isnan(x) || x == 0) return x == 0 ? x : kNan;
   const double angle =
-      std::isinf(x) ? kHalfPi.high : polar_angle({1, 0}, {std::abs(x), 0}).rounded();
+      std::isinf(x) ? kHalfPi.high : polar_angle({1, 0}, {std::abs(x), 0}).to_double();
   return std::copysign(angle, x);
 }
 
@@ -325,7 +327,7 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
     angle = polar_angle({std::ldexp(x, -scale), 0}, {std::ldexp(y, -scale), 0});
   }
   if (is_left) angle = kHalfPi + kHalfPi - angle;
-  return is_below ? -angle.rounded() : angle.rounded();
+  return is_below ? -angle.to_double() : angle.to_double();
 }
 
 [[nodiscard]] inline double asin(double x) {
@@ -334,12 +336,12 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   const double magnitude = std::abs(x);
   if (magnitude <= 0.5) {
     const DoubleDouble wide{magnitude, 0};
-    return std::copysign(asin_near_0(wide, wide * wide).rounded(), x);
+    return std::copysign(asin_near_0(wide, wide * wide).to_double(), x);
   }
   // asin x = pi / 2 - 2 asin sqrt((1 - x) / 2)
   const DoubleDouble square = exact_sum(1, -magnitude) * DoubleDouble{0.5, 0};
   const DoubleDouble half = asin_near_0(double_double_sqrt(square), square);
-  return std::copysign((kHalfPi - half - half).rounded(), x);
+  return std::copysign((kHalfPi - half - half).to_double(), x);
 }
 
 [[nodiscard]] inline double acos(double x) {
@@ -348,7 +350,7 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   const DoubleDouble magnitude{std::abs(x), 0};
   const DoubleDouble angle =
       polar_angle(magnitude, double_double_sqrt((one - magnitude) * (one + magnitude)));
-  return (x < 0 ? kHalfPi + kHalfPi - angle : angle).rounded();
+  return (x < 0 ? kHalfPi + kHalfPi - angle : angle).to_double();
 }
 
 [[nodiscard]] inline double sinh(double x) {
@@ -356,15 +358,15 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   if (!std::isfinite(x) || x == 0) return std::isnan(x) ? kNan : x;
   if (std::abs(x) < kSeriesThreshold) return x + x * x * x / 6;
   if (std::abs(x) > 700) return std::copysign(exp(std::abs(x) / 2) / 2 * exp(std::abs(x) / 2), x);
-  const DoubleDouble power = wide_exp({x, 0});
-  return ((power - DoubleDouble{1, 0} / power) / DoubleDouble{2, 0}).rounded();
+  const DoubleDouble power = double_double_exp({x, 0});
+  return ((power - DoubleDouble{1, 0} / power) / DoubleDouble{2, 0}).to_double();
 }
 
 [[nodiscard]] inline double cosh(double x) {
   if (!std::isfinite(x)) return std::isnan(x) ? kNan : kInfinity;
   if (std::abs(x) > 700) return exp(std::abs(x) / 2) / 2 * exp(std::abs(x) / 2);
-  const DoubleDouble power = wide_exp({x, 0});
-  return ((power + DoubleDouble{1, 0} / power) / DoubleDouble{2, 0}).rounded();
+  const DoubleDouble power = double_double_exp({x, 0});
+  return ((power + DoubleDouble{1, 0} / power) / DoubleDouble{2, 0}).to_double();
 }
 
 [[nodiscard]] inline double tanh(double x) {
@@ -373,8 +375,8 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
   if (std::isnan(x) || x == 0) return x == 0 ? x : kNan;
   if (std::abs(x) < kSeriesThreshold) return x - x * x * x / 3;
   if (std::abs(x) > kSaturationThreshold) return std::copysign(1.0, x);
-  const DoubleDouble power = wide_exp({2 * x, 0});
-  return ((power - DoubleDouble{1, 0}) / (power + DoubleDouble{1, 0})).rounded();
+  const DoubleDouble power = double_double_exp({2 * x, 0});
+  return ((power - DoubleDouble{1, 0}) / (power + DoubleDouble{1, 0})).to_double();
 }
 
 }  // namespace seshat::script::elementary

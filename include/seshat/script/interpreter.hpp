@@ -3,7 +3,7 @@
 //
 //   run(script, commands, reply) ──> Stop::kNone: the reply was appended
 //                                └─> another:     the script was stopped; discard its changes
-//   load(library, reply) ──> the functions that it registers; run() calls them
+//   load_library(library, reply) ──> the functions that it registers; run() calls them
 //
 // The result depends on nothing but the script, its keys and arguments, the seed, and the replies
 // of its commands:
@@ -72,10 +72,10 @@ struct Script {
 struct Limits {
   // The limit on execution time, in steps (simple Lua instructions). The default is about 0.25 s.
   std::int64_t steps = 50'000'000;
-  std::size_t max_reply_bytes = kMaxTextBytes;
+  std::size_t max_reply_bytes = kMaxLuaStringBytes;
   std::uint32_t seed = 0;  // seed of math.random()
   // Whether the calling thread must return quickly. If so, compiling a large script is aborted.
-  bool is_urgent = false;
+  bool must_return_quickly = false;
   std::size_t memory_bytes = Arena::kMaxBytes;
 };
 
@@ -88,32 +88,32 @@ class Interpreter {
 
   // Returns why the interpreter can't run scripts, or "" if it can. If there is a problem, no other
   // function may be called.
-  [[nodiscard]] std::string_view problem() const { return problem_; }
+  [[nodiscard]] std::string_view init_error() const { return init_error_; }
 
   // Selects the cluster version whose rules all later calls follow. The default is the newest.
-  void set_version(ClusterVersion version) { runtime_.version = version; }
+  void set_cluster_version(ClusterVersion version) { runtime_.version = version; }
 
   // Runs a script and appends its reply, which may be an error. If the script is stopped, returns
   // the reason and appends nothing.
-  [[nodiscard]] Stop run(const Script& script, const Limits& limits, Commands& commands,
-                         resp::Writer& reply);
+  [[nodiscard]] StopReason run(const Script& script, const Limits& limits, ScriptHost& commands,
+                               resp::Writer& reply);
   // Returns the cost of the last run() in steps (simple Lua instructions), without compilation.
   [[nodiscard]] std::uint64_t used_steps() const { return used_steps_; }
   // Compiles a script without running it. On failure, appends an error and returns false.
   [[nodiscard]] bool compile(const Script& script, resp::Writer& reply) {
     const bool compiles = compile_or_restore(script, false, reply) != nullptr;
-    runtime_.arena.return_to_system();
+    runtime_.arena.release_excess_pages();
     return compiles;
   }
-  // The cost and result of the compilation that the last run(), compile() or load() needed. All
+  // The cost and result of the compilation that the last run(), compile() or load_library() needed. All
   // fields except `was_cache_miss` are the same on every node.
-  struct Compilation {
+  struct CompileResult {
     std::uint64_t steps = 0;  // cost of compiling, and for a library also of loading
     bool succeeded = false;
     bool is_cached = false;       // the compiled code is in the cache now
     bool was_cache_miss = false;  // the compiled code was not in the cache before
   };
-  [[nodiscard]] const Compilation& compilation() const { return compilation_; }
+  [[nodiscard]] const CompileResult& last_compile_result() const { return last_compile_result_; }
 
   // The result of loading a Redis function library (FUNCTION LOAD).
   struct Library {
@@ -125,22 +125,22 @@ class Interpreter {
   // Runs the body of a library, without its header line, and returns what it registered. The result
   // is valid until the next call of this interpreter. On failure, appends an error and returns
   // null.
-  [[nodiscard]] const Library* load(std::string_view sha1, std::string_view body,
-                                    resp::Writer& reply);
+  [[nodiscard]] const Library* load_library(std::string_view sha1, std::string_view body,
+                                            resp::Writer& reply);
 
   // Returns whether the compiled script is cached, so that run() does not need its body.
-  [[nodiscard]] bool has_compiled(std::string_view sha1) const {
+  [[nodiscard]] bool is_script_cached(std::string_view sha1) const {
     return script_cache_.contains(cache_key({sha1, {}}));
   }
 
   // Records that a script or function has executed a write, so that callers do not try to run it as
   // a read. The record is lost when the script is evicted from the cache.
-  void note_write(const Script& script) {
+  void record_script_write(const Script& script) {
     const auto known = script_cache_.find(cache_key(script));
     if (known != script_cache_.end())
       known->second.writing_functions.emplace(script.function.value_or(""));
   }
-  // Returns whether note_write() has recorded a write by this script or function.
+  // Returns whether record_script_write() has recorded a write by this script or function.
   [[nodiscard]] bool is_known_to_write(const Script& script) const {
     const auto known = script_cache_.find(cache_key(script));
     return known != script_cache_.end() &&
@@ -151,7 +151,7 @@ class Interpreter {
   // A cache entry: an image of the interpreter's memory just after it has compiled a script.
   struct CachedScript {
     Arena::Image image;
-    // The value of `runs_` when this entry was last used. The entry with the lowest is evicted.
+    // The value of `lru_clock_` when this entry was last used. The entry with the lowest is evicted.
     std::uint64_t last_use_number = 0;
     Library library = {};
     // Names of the functions that have executed a write. "" stands for a plain script.
@@ -165,7 +165,7 @@ class Interpreter {
         script.sha1);
   }
   // Returns how much of a budget of `given` steps (simple Lua instructions) has been used.
-  [[nodiscard]] std::uint64_t steps_used_from(std::int64_t given) const {
+  [[nodiscard]] std::uint64_t steps_used_of_budget(std::int64_t given) const {
     return static_cast<std::uint64_t>(given - std::max<std::int64_t>(runtime_.steps_left(), 0));
   }
   // Creates a Lua state for the selected cluster version, and returns an image of its memory.
@@ -203,7 +203,7 @@ class Interpreter {
   Runtime runtime_;
   lua_State* lua_ = nullptr;
   // Why the interpreter can't run scripts; empty if it can.
-  std::string_view problem_;
+  std::string_view init_error_;
   // For each cluster version, an image of Lua's memory before any script is compiled. The Lua state
   // has the same address, lua_, in every image.
   std::array<Arena::Image, static_cast<std::size_t>(ClusterVersion::kNewest) + 1> initial_images_;
@@ -212,10 +212,10 @@ class Interpreter {
   // The size limit of the script cache. run() derives it from Limits::memory_bytes.
   std::size_t max_script_cache_bytes_ = 2 * kMaxImageBytes;
   // The number of hits and insertions in the script cache; serves as the clock for LRU eviction.
-  std::uint64_t runs_ = 0;
+  std::uint64_t lru_clock_ = 0;
   std::uint64_t used_steps_ = 0;
-  Compilation compilation_;
-  Library library_;  // the library that was loaded last
+  CompileResult last_compile_result_;
+  Library last_loaded_library_;  // the library that was loaded last
 };
 
 // =================================================================================================
@@ -244,16 +244,16 @@ inline void disable_weak_tables(lua_State* lua) {
 }
 
 // Adds the script's SHA-1 and the line number to an error message, as Redis does.
-inline int describe_error(lua_State* lua) {
+inline int add_error_location(lua_State* lua) {
   std::string text;
   lua_settop(lua, 1);
   if (lua_istable(lua, 1)) {
     lua_pushliteral(lua, "err");
     lua_rawget(lua, 1);
-    text = lua_type(lua, -1) == LUA_TSTRING ? std::string(text_at(lua, -1)) : "ERR unknown error";
+    text = lua_type(lua, -1) == LUA_TSTRING ? std::string(string_at(lua, -1)) : "ERR unknown error";
   } else {
     push_as_text(lua, 1);
-    text = "ERR " + std::string(text_at(lua, -1));
+    text = "ERR " + std::string(string_at(lua, -1));
   }
   lua_Debug where{};
   bool is_in_script = false;
@@ -265,32 +265,32 @@ inline int describe_error(lua_State* lua) {
     text += " script: " + Runtime::of(lua).script_sha1 + ", on " + where.source + ":" +
             std::to_string(where.currentline) + ".";
   }
-  push_text(lua, text);
+  push_string(lua, text);
   return 1;
 }
 
-inline void push_list(lua_State* lua, std::span<const std::string_view> texts) {
+inline void push_string_array(lua_State* lua, std::span<const std::string_view> texts) {
   lua_createtable(lua, static_cast<int>(texts.size()), 0);
   int index = 0;
   for (const std::string_view text : texts) {
-    push_text(lua, text);
+    push_string(lua, text);
     lua_rawseti(lua, -2, ++index);
   }
 }
 
 // Sets the Lua global `name`, such as KEYS, to an array of `texts`.
-inline void set_global_list(lua_State* lua, const char* name,
-                            std::span<const std::string_view> texts) {
-  push_read_only_contents(lua, LUA_GLOBALSINDEX);
+inline void set_global_string_array(lua_State* lua, const char* name,
+                                    std::span<const std::string_view> texts) {
+  push_backing_table(lua, LUA_GLOBALSINDEX);
   lua_pushstring(lua, name);
-  push_list(lua, texts);
+  push_string_array(lua, texts);
   lua_rawset(lua, -3);
 }
 
 // Pushes the function that was registered under `name` with redis.register_function().
-inline void push_function(lua_State* lua, std::string_view name) {
+inline void push_registered_function(lua_State* lua, std::string_view name) {
   lua_rawgeti(lua, LUA_REGISTRYINDEX, kFunctionsRegistryIndex);
-  push_text(lua, name);
+  push_string(lua, name);
   lua_rawget(lua, -2);
   lua_remove(lua, -2);
 }
@@ -325,20 +325,20 @@ inline int open_libraries(lua_State* lua) {
   lua_newtable(lua);
   add_functions(lua, {{"__index", &raise_unknown_global}});
   lua_setmetatable(lua, -2);
-  protect_globals(lua);
-  open_operators(lua);
+  make_globals_read_only(lua);
+  install_operator_functions(lua);
   return 0;
 }
 
 // Runs a library's body inside lua_cpcall(). The argument points to a std::string, which receives
 // the message if the library raises an error.
-inline int load_protected(lua_State* lua) {
+inline int load_library_in_pcall(lua_State* lua) {
   std::string& problem = *static_cast<std::string*>(lua_touserdata(lua, 1));
   lua_settop(lua, 0);
   lua_newtable(lua);
   lua_rawseti(lua, LUA_REGISTRYINDEX, kFunctionsRegistryIndex);
   lua_getglobal(lua, "redis");
-  push_read_only_contents(lua, 1);
+  push_backing_table(lua, 1);
   lua_replace(lua, 1);
   set_register_function_visible(lua, 1, true);
   lua_rawgeti(lua, LUA_REGISTRYINDEX, kScriptRegistryIndex);
@@ -351,11 +351,12 @@ inline int load_protected(lua_State* lua) {
   const bool is_redis_error = lua_istable(lua, -1);  // the redis.* functions raise tables
   base_library::unwrap_error_table(lua);
   const bool is_text = lua_isstring(lua, -1) != 0;
-  problem = is_text ? (is_redis_error ? "" : "ERR ") + std::string(text_at(lua, -1)) : "ERR error";
+  problem =
+      is_text ? (is_redis_error ? "" : "ERR ") + std::string(string_at(lua, -1)) : "ERR error";
   return 0;
 }
 
-// The arguments of run_protected().
+// The arguments of run_script_in_pcall().
 struct RunArguments {
   const Script& script;
   const Limits& limits;
@@ -364,19 +365,19 @@ struct RunArguments {
 
 // Runs a script or function inside a protected Lua call. The first Lua argument points to its
 // RunArguments.
-inline int run_protected(lua_State* lua) {
+inline int run_script_in_pcall(lua_State* lua) {
   const RunArguments& run = *static_cast<const RunArguments*>(lua_touserdata(lua, 1));
   const Script& script = run.script;
   if (!script.function) {
-    set_global_list(lua, "KEYS", script.keys);
-    set_global_list(lua, "ARGV", script.args);
+    set_global_string_array(lua, "KEYS", script.keys);
+    set_global_string_array(lua, "ARGV", script.args);
   }
   lua_settop(lua, 0);
-  lua_pushcfunction(lua, &describe_error);
+  lua_pushcfunction(lua, &add_error_location);
   if (script.function) {
-    push_function(lua, *script.function);
-    push_list(lua, script.keys);
-    push_list(lua, script.args);
+    push_registered_function(lua, *script.function);
+    push_string_array(lua, script.keys);
+    push_string_array(lua, script.args);
   } else {
     lua_rawgeti(lua, LUA_REGISTRYINDEX, kScriptRegistryIndex);
   }
@@ -385,7 +386,7 @@ inline int run_protected(lua_State* lua) {
   if (status == 0) {
     append_reply(lua, run.reply, std::min(run.limits.max_reply_bytes, run.limits.memory_bytes));
   } else {
-    run.reply.error(lua_isstring(lua, -1) != 0 ? text_at(lua, -1) : "ERR unknown error");
+    run.reply.error(lua_isstring(lua, -1) != 0 ? string_at(lua, -1) : "ERR unknown error");
   }
   return 0;
 }
@@ -393,17 +394,17 @@ inline int run_protected(lua_State* lua) {
 }  // namespace interpreter_detail
 
 inline Interpreter::Interpreter() {
-  if (!runtime_.arena.is_open()) {
-    problem_ = "the system refuses 256 MB of address space (see `ulimit -v`)";
+  if (!runtime_.arena.is_mapped()) {
+    init_error_ = "the system refuses 256 MB of address space (see `ulimit -v`)";
     return;
   }
-  runtime_.hook = &count_instructions;
+  runtime_.hook = &instruction_count_hook;
   for (std::size_t version = 0; version < initial_images_.size(); ++version) {
-    set_version(static_cast<ClusterVersion>(version));
+    set_cluster_version(static_cast<ClusterVersion>(version));
     initial_images_[version] = create_initial_image();
   }
-  if (problem_.empty() && !string_table::is_linked(lua_))
-    problem_ = "this program must link the static library of Lua, after Seshat";
+  if (init_error_.empty() && !string_table::is_replacement_linked(lua_))
+    init_error_ = "this program must link the static library of Lua, after Seshat";
 }
 
 inline Arena::Image Interpreter::create_initial_image() {
@@ -412,11 +413,11 @@ inline Arena::Image Interpreter::create_initial_image() {
   const bool is_open =
       lua_ != nullptr && lua_cpcall(lua_, &interpreter_detail::open_libraries, nullptr) == 0;
   if (!is_open || !is_supported_lua(lua_)) {
-    problem_ = "this program was built with an unknown version of Lua; it needs 5.1.5";
+    init_error_ = "this program was built with an unknown version of Lua; it needs 5.1.5";
     return {};
   }
   collect_garbage();
-  if (!runtime_.arena.begin_scripts()) problem_ = "the interpreter needs too much memory";
+  if (!runtime_.arena.begin_script_region()) init_error_ = "the interpreter needs too much memory";
   return runtime_.arena.save();
 }
 
@@ -438,47 +439,49 @@ inline const Interpreter::Library* Interpreter::compile_or_restore(const Script&
   const std::string id = cache_key(script);
   const auto known = script_cache_.find(id);
   if (known != script_cache_.end()) {
-    known->second.last_use_number = ++runs_;
+    known->second.last_use_number = ++lru_clock_;
     runtime_.arena.restore(known->second.image);
-    compilation_ = {known->second.library.steps, true, true, false};
+    last_compile_result_ = {known->second.library.steps, true, true, false};
     return &known->second.library;
   }
-  library_ = {};
+  last_loaded_library_ = {};
   runtime_.arena.restore(initial_images_[static_cast<std::size_t>(runtime_.version)]);
   runtime_.arena.set_limit(kCompileMemoryBytes);
   bool succeeded =
       compile_body(script, is_urgent ? kMaxQuickCompileSteps : kMaxCompileSteps, reply);
-  library_.has_large_string = runtime_.has_large_string();
+  last_loaded_library_.has_large_string = runtime_.has_large_string();
   if (succeeded && script.function) {
     succeeded = load_functions(reply);
-    library_.has_large_string = library_.has_large_string || runtime_.counts_each_instruction();
+    last_loaded_library_.has_large_string =
+        last_loaded_library_.has_large_string || runtime_.is_metering_exact();
   }
-  compilation_ = {library_.steps, false, false, true};
+  last_compile_result_ = {last_loaded_library_.steps, false, false, true};
   if (!succeeded) return nullptr;
   collect_garbage();
   if (script.function && runtime_.arena.used_bytes() > kMaxImageBytes) {
     reply.error("ERR Error registering functions: ERR the library needs too much memory");
     return nullptr;
   }
-  compilation_.succeeded = true;
-  compilation_.is_cached = add_to_cache(id);
-  return &library_;
+  last_compile_result_.succeeded = true;
+  last_compile_result_.is_cached = add_to_cache(id);
+  return &last_loaded_library_;
 }
 
 // Compiles the script's body into a function in Lua's registry. On failure, appends an error to
 // `reply` and returns false.
 inline bool Interpreter::compile_body(const Script& script, std::int64_t steps,
                                       resp::Writer& reply) {
-  runtime_.begin(lua_, steps, 0);
+  runtime_.begin_script(lua_, steps, 0);
   struct Source {
     std::string_view body;
     const char* name;
     int status = 0;
-  } source{script.body, script.function ? kLibraryName : kScriptName};
+  } source{script.body, script.function ? kLibraryChunkName : kScriptChunkName};
   const auto compile_source = [](lua_State* lua) {
     Source& to_compile = *static_cast<Source*>(lua_touserdata(lua, 1));
     const std::size_t min_steps = to_compile.body.size() * base_library::kStepsPerSourceByte;
-    if (std::cmp_greater(min_steps, Runtime::of(lua).steps_left())) stop(lua, Stop::kSteps);
+    if (std::cmp_greater(min_steps, Runtime::of(lua).steps_left()))
+      stop_script(lua, StopReason::kStepLimit);
     to_compile.status = base_library::compile(lua, to_compile.body, to_compile.name);
     rethrow_if_stopped(lua);
     lua_rawseti(lua, LUA_REGISTRYINDEX, interpreter_detail::kScriptRegistryIndex);
@@ -486,11 +489,11 @@ inline bool Interpreter::compile_body(const Script& script, std::int64_t steps,
   };
   const bool is_stopped = lua_cpcall(lua_, compile_source, &source) != 0;
   lua_settop(lua_, 0);
-  runtime_.end();
-  library_.steps = kStepsToSaveImage + steps_used_from(steps);
+  runtime_.end_script();
+  last_loaded_library_.steps = kStepsToSaveImage + steps_used_of_budget(steps);
   if (!is_stopped && source.status == 0) return true;
   lua_rawgeti(lua_, LUA_REGISTRYINDEX, interpreter_detail::kScriptRegistryIndex);
-  const std::string_view why = is_stopped ? "it is too large" : text_at(lua_, -1);
+  const std::string_view why = is_stopped ? "it is too large" : string_at(lua_, -1);
   reply.error((script.function ? "ERR Error compiling function: "
                                : "ERR Error compiling script (new function): ") +
               std::string(why));
@@ -498,7 +501,7 @@ inline bool Interpreter::compile_body(const Script& script, std::int64_t steps,
 }
 
 inline bool Interpreter::add_to_cache(const std::string& id) {
-  CachedScript compiled{runtime_.arena.save(), ++runs_, library_};
+  CachedScript compiled{runtime_.arena.save(), ++lru_clock_, last_loaded_library_};
   const std::size_t size_bytes = compiled.image.size_bytes();
   if (size_bytes > kMaxImageBytes) return false;
   script_cache_bytes_ += size_bytes;
@@ -515,8 +518,9 @@ inline bool Interpreter::add_to_cache(const std::string& id) {
 
 // ---- Libraries ----------------------------------------------------------------------------------
 
-inline const Interpreter::Library* Interpreter::load(std::string_view sha1, std::string_view body,
-                                                     resp::Writer& reply) {
+inline const Interpreter::Library* Interpreter::load_library(std::string_view sha1,
+                                                             std::string_view body,
+                                                             resp::Writer& reply) {
   const Script script{.sha1 = sha1, .body = body, .keys = {}, .args = {}, .function = ""};
   return compile_or_restore(script, false, reply);
 }
@@ -526,15 +530,16 @@ inline const Interpreter::Library* Interpreter::load(std::string_view sha1, std:
 inline bool Interpreter::load_functions(resp::Writer& reply) {
   std::string problem;
   runtime_.commands = nullptr;
-  runtime_.registered_functions = &library_.functions;
-  runtime_.begin(lua_, kMaxLibraryLoadSteps, 0);
-  const bool is_stopped = lua_cpcall(lua_, &interpreter_detail::load_protected, &problem) != 0;
+  runtime_.registered_functions = &last_loaded_library_.functions;
+  runtime_.begin_script(lua_, kMaxLibraryLoadSteps, 0);
+  const bool is_stopped =
+      lua_cpcall(lua_, &interpreter_detail::load_library_in_pcall, &problem) != 0;
   lua_settop(lua_, 0);
-  runtime_.end();
+  runtime_.end_script();
   runtime_.registered_functions = nullptr;
-  library_.steps += steps_used_from(kMaxLibraryLoadSteps);
+  last_loaded_library_.steps += steps_used_of_budget(kMaxLibraryLoadSteps);
   if (is_stopped) {
-    const bool timed_out = runtime_.stop_reason() == Stop::kSteps;
+    const bool timed_out = runtime_.stop_reason() == StopReason::kStepLimit;
     problem = timed_out ? "ERR FUNCTION LOAD timeout" : "ERR the library needs too much memory";
   }
   if (problem.empty()) return true;
@@ -544,36 +549,38 @@ inline bool Interpreter::load_functions(resp::Writer& reply) {
 
 // ---- Running ------------------------------------------------------------------------------------
 
-inline Stop Interpreter::run(const Script& script, const Limits& limits, Commands& commands,
-                             resp::Writer& reply) {
+inline StopReason Interpreter::run(const Script& script, const Limits& limits, ScriptHost& commands,
+                                   resp::Writer& reply) {
   const std::size_t begin = reply.size();
   used_steps_ = 0;
   max_script_cache_bytes_ = std::min(kMaxScriptCacheBytes, limits.memory_bytes / 2);
-  const Library* const prepared = compile_or_restore(script, limits.is_urgent, reply);
+  const Library* const prepared = compile_or_restore(script, limits.must_return_quickly, reply);
   if (prepared == nullptr) {
-    if (!limits.is_urgent || runtime_.stop_reason() == Stop::kNone) return Stop::kNone;
+    if (!limits.must_return_quickly || runtime_.stop_reason() == StopReason::kNone)
+      return StopReason::kNone;
     reply.cut_back(begin);
     return runtime_.stop_reason();
   }
   runtime_.arena.set_limit(limits.memory_bytes);
   runtime_.commands = &commands;
   runtime_.script_sha1 = script.function.value_or(script.sha1);
-  runtime_.begin(lua_, limits.steps, limits.seed);
-  if (prepared->has_large_string) runtime_.count_each_instruction();
-  const std::size_t restored_bytes = runtime_.arena.used_bytes() - Arena::kScriptStart;
-  (void)runtime_.spend(kStepsToRestoreImage + restored_bytes / kBytesPerStep);
+  runtime_.begin_script(lua_, limits.steps, limits.seed);
+  if (prepared->has_large_string) runtime_.enable_exact_metering();
+  const std::size_t restored_bytes = runtime_.arena.used_bytes() - Arena::kScriptRegionOffset;
+  (void)runtime_.spend_steps(kStepsToRestoreImage + restored_bytes / kBytesPerStep);
   interpreter_detail::RunArguments run{script, limits, reply};
-  const int status = lua_cpcall(lua_, &interpreter_detail::run_protected, &run);
-  runtime_.end();
-  if (!runtime_.sync_step_budget()) runtime_.set_stop_reason(Stop::kSteps);
-  used_steps_ = steps_used_from(limits.steps);
-  if (runtime_.stop_reason() != Stop::kNone) {
+  const int status = lua_cpcall(lua_, &interpreter_detail::run_script_in_pcall, &run);
+  runtime_.end_script();
+  if (!runtime_.sync_step_budget()) runtime_.set_stop_reason(StopReason::kStepLimit);
+  used_steps_ = steps_used_of_budget(limits.steps);
+  if (runtime_.stop_reason() != StopReason::kNone) {
     reply.cut_back(begin);
   } else if (status != 0) {
     reply.cut_back(begin);
-    reply.error("ERR " + (lua_isstring(lua_, -1) != 0 ? std::string(text_at(lua_, -1)) : "error"));
+    reply.error("ERR " +
+                (lua_isstring(lua_, -1) != 0 ? std::string(string_at(lua_, -1)) : "error"));
   }
-  runtime_.arena.return_to_system();
+  runtime_.arena.release_excess_pages();
   return runtime_.stop_reason();
 }
 

@@ -46,14 +46,14 @@ class Encoder {
  public:
   explicit Encoder(lua_State* lua) : lua_(lua), settings_(Runtime::of(lua).json), out_(lua) {}
   // Pushes the encoded JSON text onto the Lua stack.
-  int push() { return out_.push(); }
+  int push_result() { return out_.push_result(); }
 
   // Appends the value at the top of the Lua stack to the output, as JSON.
-  void append(int depth) {
-    charge(lua_, 4);
+  void append_value(int depth) {
+    charge_steps(lua_, 4);
     switch (lua_type(lua_, -1)) {
       case LUA_TSTRING:
-        return append_text(text_at(lua_, -1));
+        return append_json_string(string_at(lua_, -1));
       case LUA_TNUMBER:
         return append_number();
       case LUA_TBOOLEAN:
@@ -73,17 +73,17 @@ class Encoder {
 
  private:
   [[noreturn]] void raise_encode_error(const char* reason) {
-    raise(lua_, "Cannot serialise %s: %s", luaL_typename(lua_, -1), reason);
+    raise_error(lua_, "Cannot serialise %s: %s", luaL_typename(lua_, -1), reason);
   }
 
-  void append_text(std::string_view text) {
-    charge(lua_, text.size() / kCharactersPerStep);
+  void append_json_string(std::string_view text) {
+    charge_steps(lua_, text.size() / kCharactersPerStep);
     out_.append('"');
     std::size_t unwritten_from = 0;  // start of the part of `text` that is not written yet
     for (std::size_t i = 0; i < text.size(); ++i) {
-      const std::string_view escaped = escape(text[i]);
+      const std::string_view escaped = escape_sequence_for(text[i]);
       if (escaped.empty()) continue;
-      charge(lua_, kStepsPerEscape);
+      charge_steps(lua_, kStepsPerEscape);
       out_.append(text.substr(unwritten_from, i - unwritten_from));
       out_.append(escaped);
       unwritten_from = i + 1;
@@ -93,7 +93,7 @@ class Encoder {
   }
 
   // Returns the escape sequence for `c`, or "" if it needs none.
-  [[nodiscard]] std::string_view escape(char c) {
+  [[nodiscard]] std::string_view escape_sequence_for(char c) {
     const auto code = static_cast<unsigned char>(c);
     if (code >= 48 && code != '\\' && code != 127) return {};
     const std::size_t escape_index = kEscapedCharacters.find(c);
@@ -102,8 +102,8 @@ class Encoder {
       return {escape_buffer_.data(), 2};
     }
     if (code >= 32 && code != 127) return {};
-    constexpr std::string_view kDigits = "0123456789abcdef";
-    escape_buffer_ = {'\\', 'u', '0', '0', kDigits[code >> 4], kDigits[code & 15]};
+    constexpr std::string_view kHexDigits = "0123456789abcdef";
+    escape_buffer_ = {'\\', 'u', '0', '0', kHexDigits[code >> 4], kHexDigits[code & 15]};
     return {escape_buffer_.data(), 6};
   }
 
@@ -115,7 +115,7 @@ class Encoder {
         return out_.append("null");
       raise_encode_error("must not be NaN or Inf");
     }
-    out_.append(number_text(lua_, number, settings_.precision));
+    out_.append(format_lua_number(lua_, number, settings_.precision));
   }
 
   // Returns the greatest index of the table at the top of the stack, or nullopt if the table must
@@ -124,8 +124,8 @@ class Encoder {
     double greatest = 0;
     double count = 0;
     begin_traversal(lua_, -1);
-    while (next_key(lua_, -2)) {
-      charge(lua_, 1);
+    while (next_table_entry(lua_, -2)) {
+      charge_steps(lua_, 1);
       lua_pop(lua_, 1);
       const double index = lua_type(lua_, -1) == LUA_TNUMBER ? lua_tonumber(lua_, -1) : 0;
       if (!(index >= 1 && std::floor(index) == index)) {
@@ -141,24 +141,24 @@ class Encoder {
     if (is_sparse && !settings_.encodes_sparse_array_as_object)
       raise_encode_error("excessively sparse array");
     if (is_sparse || greatest == 0) return std::nullopt;
-    if (greatest > std::numeric_limits<int>::max()) stop(lua_, Stop::kMemory);
+    if (greatest > std::numeric_limits<int>::max()) stop_script(lua_, StopReason::kMemoryLimit);
     return static_cast<int>(greatest);
   }
 
   void append_table(int depth) {
     if (depth > std::min(settings_.max_encode_depth, kMaxDepth) || lua_checkstack(lua_, 3) == 0) {
-      raise(lua_, "Cannot serialise, excessive nesting (%d)", depth);
+      raise_error(lua_, "Cannot serialise, excessive nesting (%d)", depth);
     }
     if (const std::optional<int> size = array_size()) return append_array(*size, depth);
     out_.append('{');
     bool is_first = true;
     begin_traversal(lua_, -1);
-    while (next_key(lua_, -2)) {
+    while (next_table_entry(lua_, -2)) {
       if (!is_first) out_.append(',');
       is_first = false;
       append_key();
       out_.append(':');
-      append(depth);
+      append_value(depth);
       lua_pop(lua_, 1);
     }
     out_.append('}');
@@ -169,7 +169,7 @@ class Encoder {
     for (int i = 1; i <= size; ++i) {
       if (i > 1) out_.append(',');
       lua_rawgeti(lua_, -1, i);
-      append(depth);
+      append_value(depth);
       lua_pop(lua_, 1);
     }
     out_.append(']');
@@ -183,7 +183,7 @@ class Encoder {
       append_number();
       out_.append('"');
     } else if (lua_type(lua_, -1) == LUA_TSTRING) {
-      append_text(text_at(lua_, -1));
+      append_json_string(string_at(lua_, -1));
     } else {
       raise_encode_error("table key must be a number or string");
     }
@@ -199,8 +199,8 @@ class Encoder {
 inline int encode(lua_State* lua) {
   luaL_argcheck(lua, lua_gettop(lua) == 1, 1, "expected 1 argument");
   Encoder encoder(lua);
-  encoder.append(0);
-  return encoder.push();
+  encoder.append_value(0);
+  return encoder.push_result();
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
@@ -214,69 +214,73 @@ class Decoder {
   // Parses the JSON text, and pushes the decoded value onto the Lua stack.
   void decode() {
     if (text_.size() >= 2 && (text_[0] == '\0' || text_[1] == '\0')) {
-      raise(lua_, "JSON parser does not support UTF-16 or UTF-32");
+      raise_error(lua_, "JSON parser does not support UTF-16 or UTF-32");
     }
-    next();
+    read_next_token();
     push_value(0);
-    next();
-    if (token_ != kEnd) raise_unexpected_token("the end");
+    read_next_token();
+    if (token_type_ != kEndToken) raise_unexpected_token("the end");
   }
 
  private:
   // The token types, each named by its first character. '0' stands for any number.
-  static constexpr std::string_view kTokens{"{}[]\"0tfn:,\0", 12};
-  static constexpr char kEnd = '\0';
+  static constexpr std::string_view kTokenTypes{"{}[]\"0tfn:,\0", 12};
+  static constexpr char kEndToken = '\0';
   // The token type for invalid input.
-  static constexpr char kError = '!';
+  static constexpr char kErrorToken = '!';
 
-  [[nodiscard]] char at(std::size_t position) const {
+  [[nodiscard]] char char_at(std::size_t position) const {
     return position < text_.size() ? text_[position] : '\0';
   }
 
   [[noreturn]] void raise_unexpected_token(const char* what) {
-    constexpr std::array kNames = {"T_OBJ_BEGIN", "T_OBJ_END", "T_ARR_BEGIN", "T_ARR_END",
-                                   "T_STRING",    "T_NUMBER",  "T_BOOLEAN",   "T_BOOLEAN",
-                                   "T_NULL",      "T_COLON",   "T_COMMA",     "T_END"};
-    const char* const found = token_ == kError ? problem_ : kNames.at(kTokens.find(token_));
-    raise(lua_, "Expected %s but found %s at character %d", what, found,
-          static_cast<int>(token_offset_ + 1));
+    constexpr std::array kTokenNames = {"T_OBJ_BEGIN", "T_OBJ_END", "T_ARR_BEGIN", "T_ARR_END",
+                                        "T_STRING",    "T_NUMBER",  "T_BOOLEAN",   "T_BOOLEAN",
+                                        "T_NULL",      "T_COLON",   "T_COMMA",     "T_END"};
+    const char* const found =
+        token_type_ == kErrorToken ? token_error_ : kTokenNames.at(kTokenTypes.find(token_type_));
+    raise_error(lua_, "Expected %s but found %s at character %d", what, found,
+                static_cast<int>(token_offset_ + 1));
   }
 
   // Makes the current token an error token with the message `problem`.
-  void fail(const char* problem) {
-    token_ = kError;
+  void set_error_token(const char* problem) {
+    token_type_ = kErrorToken;
     token_offset_ = position_;
-    problem_ = problem;
+    token_error_ = problem;
   }
 
   // Reads the next token. If it is a string or a number, pushes its value.
-  void next() {
-    charge(lua_, 2);
+  void read_next_token() {
+    charge_steps(lua_, 2);
     constexpr std::string_view kPunctuation = "{}[]:,";
     position_ = std::min(text_.find_first_not_of(" \t\n\r", position_), text_.size());
     token_offset_ = position_;
-    const char c = at(position_);
+    const char c = char_at(position_);
     if (c == '\0') {
-      token_ = kEnd;
+      token_type_ = kEndToken;
     } else if (kPunctuation.find(c) != kPunctuation.npos) {
-      token_ = c;
+      token_type_ = c;
       ++position_;
     } else if (c == '"') {
       read_json_string();
     } else if (c == '-' || (c >= '0' && c <= '9')) {
-      if (!settings_.decodes_invalid_numbers && is_invalid_number()) return fail("invalid number");
+      if (!settings_.decodes_invalid_numbers && is_invalid_number())
+        return set_error_token("invalid number");
       read_number();
-    } else if (!read_word("true") && !read_word("false") && !read_word("null")) {
-      if (!settings_.decodes_invalid_numbers || !is_invalid_number()) return fail("invalid token");
+    } else if (!try_read_literal("true") && !try_read_literal("false") &&
+               !try_read_literal("null")) {
+      if (!settings_.decodes_invalid_numbers || !is_invalid_number())
+        return set_error_token("invalid token");
       read_number();
     }
   }
 
   // Consumes the literal `word`, such as "true", as the next token. Returns false if the input
   // differs.
-  [[nodiscard]] bool read_word(std::string_view word) {
+  [[nodiscard]] bool try_read_literal(std::string_view word) {
     if (!text_.substr(position_).starts_with(word)) return false;
-    token_ = word[0];
+    token_type_ = word[0];
     position_ += word.size();
     return true;
   }
@@ -286,30 +290,30 @@ class Decoder {
   void read_json_string() {
     StringBuilder text(lua_);
     ++position_;
-    while (at(position_) != '"') {
+    while (char_at(position_) != '"') {
       const std::size_t end =
           std::min(text_.find_first_of(kStringDelimiters, position_), text_.size());
-      charge(lua_, kStepsPerEscape + end - position_);
+      charge_steps(lua_, kStepsPerEscape + end - position_);
       text.append(text_.substr(position_, end - position_));
       position_ = end;
-      if (at(position_) == '\0') return fail("unexpected end of string");
-      if (at(position_) == '\\' && !read_escape(text)) return;
+      if (char_at(position_) == '\0') return set_error_token("unexpected end of string");
+      if (char_at(position_) == '\\' && !read_escape(text)) return;
     }
     ++position_;
-    text.push();
-    token_ = '"';
+    text.push_result();
+    token_type_ = '"';
   }
 
   [[nodiscard]] bool read_escape(StringBuilder& text) {
-    const char c = at(position_ + 1);
+    const char c = char_at(position_ + 1);
     if (c == 'u') {
       if (read_code_point(text)) return true;
-      fail("invalid unicode escape code");
+      set_error_token("invalid unicode escape code");
       return false;
     }
     const std::size_t escape_index = c == '\0' ? text_.npos : kEscapeLetters.find(c);
     if (escape_index == text_.npos) {
-      fail("invalid escape code");
+      set_error_token("invalid escape code");
       return false;
     }
     text.append(kEscapedCharacters[escape_index]);
@@ -318,8 +322,9 @@ class Decoder {
   }
 
   // Parses an escape such as "\u00e9" that starts at `position`. Returns nullopt if it is invalid.
-  [[nodiscard]] std::optional<std::uint32_t> code_unit(std::size_t position) const {
-    if (at(position) != '\\' || at(position + 1) != 'u' || position + 6 > text_.size()) return {};
+  [[nodiscard]] std::optional<std::uint32_t> parse_unicode_escape(std::size_t position) const {
+    if (char_at(position) != '\\' || char_at(position + 1) != 'u' || position + 6 > text_.size())
+      return {};
     std::uint32_t code = 0;
     const char* const end = text_.data() + position + 6;
     const auto [parsed_end, error] = std::from_chars(end - 4, end, code, 16);
@@ -327,12 +332,12 @@ class Decoder {
   }
 
   [[nodiscard]] bool read_code_point(StringBuilder& text) {
-    const std::optional<std::uint32_t> first = code_unit(position_);
+    const std::optional<std::uint32_t> first = parse_unicode_escape(position_);
     if (!first) return false;
     std::uint32_t code = *first;
     position_ += 6;
     if ((code & 0xf800) == 0xd800) {
-      const std::optional<std::uint32_t> second = code_unit(position_);
+      const std::optional<std::uint32_t> second = parse_unicode_escape(position_);
       if ((code & 0x400) != 0 || !second || (*second & 0xfc00) != 0xdc00) {
         position_ -= 6;
         return false;
@@ -367,11 +372,12 @@ class Decoder {
   // Returns whether the token starts with "+", a leading zero, "0x", "inf" or "nan". JSON allows
   // none of these.
   [[nodiscard]] bool is_invalid_number() const {
-    if (at(position_) == '+') return true;
-    const std::size_t first = position_ + (at(position_) == '-' ? 1 : 0);
-    const auto lower = [&](std::size_t i) { return static_cast<char>(at(first + i) | 0x20); };
-    if (at(first) == '0') return lower(1) == 'x' || (at(first + 1) >= '0' && at(first + 1) <= '9');
-    if (at(first) <= '9') return false;
+    if (char_at(position_) == '+') return true;
+    const std::size_t first = position_ + (char_at(position_) == '-' ? 1 : 0);
+    const auto lower = [&](std::size_t i) { return static_cast<char>(char_at(first + i) | 0x20); };
+    if (char_at(first) == '0')
+      return lower(1) == 'x' || (char_at(first + 1) >= '0' && char_at(first + 1) <= '9');
+    if (char_at(first) <= '9') return false;
     const std::array<char, 3> word = {lower(0), lower(1), lower(2)};
     const std::string_view start(word.data(), word.size());
     return start == "inf" || start == "nan";
@@ -387,7 +393,7 @@ class Decoder {
     double number = 0;
     const auto [parsed_end, error] = read_double(rest, number, is_hex);
     if (error == std::errc::invalid_argument || rest.starts_with('-')) {
-      return fail("invalid number");
+      return set_error_token("invalid number");
     }
     const std::string_view digits(rest.data(), static_cast<std::size_t>(parsed_end - rest.data()));
     if (error == std::errc::result_out_of_range) {
@@ -395,9 +401,9 @@ class Decoder {
                            digits.starts_with("0.");
       number = is_tiny ? 0 : std::numeric_limits<double>::infinity();
     }
-    charge(lua_, 10 + digits.size());
+    charge_steps(lua_, 10 + digits.size());
     position_ = static_cast<std::size_t>(parsed_end - text_.data());
-    token_ = '0';
+    token_type_ = '0';
     lua_pushnumber(lua_, is_negative ? -number : number);
   }
 
@@ -405,13 +411,13 @@ class Decoder {
 
   // Parses the JSON value that begins with the current token, and pushes it onto the Lua stack.
   void push_value(int depth) {
-    switch (token_) {
+    switch (token_type_) {
       case '"':
       case '0':
-        return;  // next() has pushed the value already
+        return;  // read_next_token() has pushed the value already
       case 't':
       case 'f':
-        return lua_pushboolean(lua_, token_ == 't' ? 1 : 0);
+        return lua_pushboolean(lua_, token_type_ == 't' ? 1 : 0);
       case 'n':
         return lua_pushlightuserdata(lua_, nullptr);
       case '{':
@@ -425,43 +431,43 @@ class Decoder {
 
   // Raises a Lua error if `depth` exceeds the nesting limit, or if the Lua stack has no room for
   // `slots` more values.
-  void enter_nesting_level(int depth, int slots) {
+  void check_nesting_depth(int depth, int slots) {
     if (depth <= std::min(settings_.max_decode_depth, kMaxDepth) &&
         lua_checkstack(lua_, slots) != 0)
       return;
-    raise(lua_, "Found too many nested data structures (%d) at character %d", depth,
-          static_cast<int>(position_));
+    raise_error(lua_, "Found too many nested data structures (%d) at character %d", depth,
+                static_cast<int>(position_));
   }
 
   void push_object(int depth) {
-    enter_nesting_level(depth, 4);
+    check_nesting_depth(depth, 4);
     lua_newtable(lua_);
-    next();
-    if (token_ == '}') return;
-    for (;; next()) {
-      if (token_ != '"') raise_unexpected_token("object key string");
-      next();
-      if (token_ != ':') raise_unexpected_token("colon");
-      next();
+    read_next_token();
+    if (token_type_ == '}') return;
+    for (;; read_next_token()) {
+      if (token_type_ != '"') raise_unexpected_token("object key string");
+      read_next_token();
+      if (token_type_ != ':') raise_unexpected_token("colon");
+      read_next_token();
       push_value(depth);
       raw_set_field(lua_, -3);
-      next();
-      if (token_ == '}') return;
-      if (token_ != ',') raise_unexpected_token("comma or object end");
+      read_next_token();
+      if (token_type_ == '}') return;
+      if (token_type_ != ',') raise_unexpected_token("comma or object end");
     }
   }
 
   void push_array(int depth) {
-    enter_nesting_level(depth, 3);
+    check_nesting_depth(depth, 3);
     lua_newtable(lua_);
-    next();
-    if (token_ == ']') return;
-    for (int i = 1;; ++i, next()) {
+    read_next_token();
+    if (token_type_ == ']') return;
+    for (int i = 1;; ++i, read_next_token()) {
       push_value(depth);
       lua_rawseti(lua_, -2, i);
-      next();
-      if (token_ == ']') return;
-      if (token_ != ',') raise_unexpected_token("comma or array end");
+      read_next_token();
+      if (token_type_ == ']') return;
+      if (token_type_ != ',') raise_unexpected_token("comma or array end");
     }
   }
 
@@ -473,14 +479,14 @@ class Decoder {
   std::string_view text_;
   std::size_t position_ = 0;
   // The type, offset and error message of the most recently read token.
-  char token_ = kEnd;
+  char token_type_ = kEndToken;
   std::size_t token_offset_ = 0;
-  const char* problem_ = "";
+  const char* token_error_ = "";
 };
 
 inline int decode(lua_State* lua) {
   luaL_argcheck(lua, lua_gettop(lua) == 1, 1, "expected 1 argument");
-  Decoder(lua, text_argument(lua, 1)).decode();
+  Decoder(lua, string_argument(lua, 1)).decode();
   return 1;
 }
 
@@ -516,7 +522,7 @@ inline int update_setting(lua_State* lua, int index, bool& setting) {
 // Gets or sets the cjson setting that the member pointer kSetting selects. For an integer setting,
 // kLimits holds the minimum and, optionally, the maximum.
 template <auto kSetting, int... kLimits>
-int setting(lua_State* lua) {
+int get_or_set_setting(lua_State* lua) {
   return update_setting(lua, 1, Runtime::of(lua).json.*kSetting, kLimits...);
 }
 
@@ -532,7 +538,7 @@ inline int encode_invalid_numbers(lua_State* lua) {
   using InvalidNumberEncoding = JsonSettings::InvalidNumberEncoding;
   InvalidNumberEncoding& setting = Runtime::of(lua).json.invalid_number_encoding;
   if (lua_type(lua, 1) == LUA_TSTRING) {
-    const std::string_view name = text_at(lua, 1);
+    const std::string_view name = string_at(lua, 1);
     luaL_argcheck(lua, name == "null" || name == "on" || name == "off", 1, "invalid option");
     setting = name == "null" ? InvalidNumberEncoding::kNull
               : name == "on" ? InvalidNumberEncoding::kAllowed
@@ -550,21 +556,22 @@ inline int encode_invalid_numbers(lua_State* lua) {
 }
 
 // Implements cjson.new(): pushes a new `cjson` table. All `cjson` tables share their settings.
-inline int new_instance(lua_State* lua) {
+inline int new_cjson_table(lua_State* lua) {
   namespace lib = json_library;
-  charge(lua, 200);
+  charge_steps(lua, 200);
   lua_newtable(lua);
-  add_functions(lua,
-                {{"decode", &lib::decode},
-                 {"decode_invalid_numbers", &lib::setting<&JsonSettings::decodes_invalid_numbers>},
-                 {"decode_max_depth", &lib::setting<&JsonSettings::max_decode_depth, 1>},
-                 {"encode", &lib::encode},
-                 {"encode_invalid_numbers", &lib::encode_invalid_numbers},
-                 {"encode_keep_buffer", &lib::setting<&JsonSettings::keeps_encode_buffer>},
-                 {"encode_max_depth", &lib::setting<&JsonSettings::max_encode_depth, 1>},
-                 {"encode_number_precision", &lib::setting<&JsonSettings::precision, 1, 14>},
-                 {"encode_sparse_array", &lib::encode_sparse_array},
-                 {"new", &lib::new_instance}});
+  add_functions(
+      lua,
+      {{"decode", &lib::decode},
+       {"decode_invalid_numbers", &lib::get_or_set_setting<&JsonSettings::decodes_invalid_numbers>},
+       {"decode_max_depth", &lib::get_or_set_setting<&JsonSettings::max_decode_depth, 1>},
+       {"encode", &lib::encode},
+       {"encode_invalid_numbers", &lib::encode_invalid_numbers},
+       {"encode_keep_buffer", &lib::get_or_set_setting<&JsonSettings::keeps_encode_buffer>},
+       {"encode_max_depth", &lib::get_or_set_setting<&JsonSettings::max_encode_depth, 1>},
+       {"encode_number_precision", &lib::get_or_set_setting<&JsonSettings::precision, 1, 14>},
+       {"encode_sparse_array", &lib::encode_sparse_array},
+       {"new", &lib::new_cjson_table}});
   lua_pushlightuserdata(lua, nullptr);
   lua_setfield(lua, -2, "null");
   lua_pushliteral(lua, "cjson");
@@ -577,7 +584,7 @@ inline int new_instance(lua_State* lua) {
 }  // namespace json_library
 
 inline void open_json_library(lua_State* lua) {
-  json_library::new_instance(lua);
+  json_library::new_cjson_table(lua);
   lua_setglobal(lua, "cjson");
 }
 

@@ -16,10 +16,10 @@ namespace seshat::script {
 
 // The names of the function flags, indexed by bit number. Add new flags only at the end, because
 // the bit numbers are stored on disk.
-inline constexpr std::array<std::string_view, 5> kFunctionFlags = {
+inline constexpr std::array<std::string_view, 5> kFunctionFlagNames = {
     "no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"};
-inline constexpr std::uint32_t kNoWrites = 1;
-inline constexpr std::uint32_t kAllowOom = 2;
+inline constexpr std::uint32_t kNoWritesFlag = 1;
+inline constexpr std::uint32_t kAllowOomFlag = 2;
 
 // The metadata of a function that was registered with redis.register_function().
 struct LibraryFunction {
@@ -29,19 +29,19 @@ struct LibraryFunction {
 };
 
 // Returns the bit mask of the named flag, or 0 if there is no such flag.
-[[nodiscard]] inline std::uint32_t function_flag(std::string_view name) {
-  const auto* const found = std::ranges::find(kFunctionFlags, name);
-  return found == kFunctionFlags.end() ? 0 : 1U << (found - kFunctionFlags.begin());
+[[nodiscard]] inline std::uint32_t parse_function_flag(std::string_view name) {
+  const auto* const found = std::ranges::find(kFunctionFlagNames, name);
+  return found == kFunctionFlagNames.end() ? 0 : 1U << (found - kFunctionFlagNames.begin());
 }
 
 // Returns whether `name` is valid for a library or function: only letters, digits and underscores.
-[[nodiscard]] inline bool is_function_name(std::string_view name) {
+[[nodiscard]] inline bool is_valid_function_name(std::string_view name) {
   const auto is_allowed = [](char c) {
     return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '_';
   };
   return !name.empty() && std::ranges::all_of(name, is_allowed);
 }
-inline constexpr std::string_view kInvalidNameText =
+inline constexpr std::string_view kInvalidLibraryNameError =
     "ERR Library names can only contain letters, numbers, or underscores(_) and must be at least "
     "one "
     "character long";

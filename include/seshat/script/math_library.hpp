@@ -31,15 +31,15 @@ namespace math_library {
 
 // Wraps the math function kFunction as a Lua function. Each call costs the script kSteps steps.
 template <double (*kFunction)(double), std::uint64_t kSteps = 200>
-int call(lua_State* lua) {
-  charge(lua, kSteps);
+int call_math_function(lua_State* lua) {
+  charge_steps(lua, kSteps);
   lua_pushnumber(lua, with_canonical_nan(kFunction(luaL_checknumber(lua, 1))));
   return 1;
 }
 
 template <double (*kFunction)(double, double), std::uint64_t kSteps>
 int call(lua_State* lua) {
-  charge(lua, kSteps);
+  charge_steps(lua, kSteps);
   const double first = luaL_checknumber(lua, 1);
   lua_pushnumber(lua, with_canonical_nan(kFunction(first, luaL_checknumber(lua, 2))));
   return 1;
@@ -58,7 +58,7 @@ inline int random(lua_State* lua) {
     lua_pushnumber(lua, fraction);
     return 1;
   }
-  if (lua_gettop(lua) > 2) raise(lua, "wrong number of arguments");
+  if (lua_gettop(lua) > 2) raise_error(lua, "wrong number of arguments");
   const bool has_low = lua_gettop(lua) == 2;
   const auto low = static_cast<double>(has_low ? integer_argument(lua, 1) : 1);
   const auto high = static_cast<double>(integer_argument(lua, has_low ? 2 : 1));
@@ -68,7 +68,7 @@ inline int random(lua_State* lua) {
 }
 
 // Implements math.randomseed().
-inline int seed(lua_State* lua) {
+inline int randomseed(lua_State* lua) {
   Runtime::of(lua).random.seed(static_cast<std::uint32_t>(integer_argument(lua, 1)));
   return 0;
 }
@@ -78,25 +78,25 @@ inline int seed(lua_State* lua) {
 inline void open_math_library(lua_State* lua) {
   namespace lib = math_library;
   open_lua_library(lua, &luaopen_math, "math");
-  add_functions(lua, {{"exp", &lib::call<&elementary::exp>},
-                      {"log", &lib::call<&elementary::log>},
-                      {"log10", &lib::call<&elementary::log10>},
-                      {"sin", &lib::call<&elementary::sin>},
-                      {"cos", &lib::call<&elementary::cos>},
-                      {"tan", &lib::call<&elementary::tan>},
-                      {"asin", &lib::call<&elementary::asin>},
-                      {"acos", &lib::call<&elementary::acos>},
-                      {"atan", &lib::call<&elementary::atan>},
+  add_functions(lua, {{"exp", &lib::call_math_function<&elementary::exp>},
+                      {"log", &lib::call_math_function<&elementary::log>},
+                      {"log10", &lib::call_math_function<&elementary::log10>},
+                      {"sin", &lib::call_math_function<&elementary::sin>},
+                      {"cos", &lib::call_math_function<&elementary::cos>},
+                      {"tan", &lib::call_math_function<&elementary::tan>},
+                      {"asin", &lib::call_math_function<&elementary::asin>},
+                      {"acos", &lib::call_math_function<&elementary::acos>},
+                      {"atan", &lib::call_math_function<&elementary::atan>},
                       {"atan2", &lib::call<&elementary::atan2, 200>},
-                      {"pow", &lib::call<&elementary::pow, kStepsOfPower>},
-                      {"sinh", &lib::call<&elementary::sinh>},
-                      {"cosh", &lib::call<&elementary::cosh>},
-                      {"tanh", &lib::call<&elementary::tanh>},
-                      {"sqrt", &lib::call<&lib::square_root, 2>},
+                      {"pow", &lib::call<&elementary::pow, kStepsPerExponentiation>},
+                      {"sinh", &lib::call_math_function<&elementary::sinh>},
+                      {"cosh", &lib::call_math_function<&elementary::cosh>},
+                      {"tanh", &lib::call_math_function<&elementary::tanh>},
+                      {"sqrt", &lib::call_math_function<&lib::square_root, 2>},
                       {"fmod", &lib::call<&lib::remainder, 20>},
                       {"mod", &lib::call<&lib::remainder, 20>},
                       {"random", &lib::random},
-                      {"randomseed", &lib::seed}});
+                      {"randomseed", &lib::randomseed}});
   lua_pop(lua, 1);
 }
 
@@ -106,58 +106,67 @@ namespace bit_library {
 
 // Returns the argument at `index` modulo 2^32. Adding 1.5 * 2^52 leaves the rounded number in the
 // lowest bits of the double.
-inline std::uint32_t bits(lua_State* lua, int index) {
+inline std::uint32_t uint32_argument(lua_State* lua, int index) {
   constexpr double kRoundingBias = 6755399441055744.0;
   return static_cast<std::uint32_t>(
       std::bit_cast<std::uint64_t>(luaL_checknumber(lua, index) + kRoundingBias));
 }
 
 // Pushes `number` onto the Lua stack as a signed 32-bit value. Returns 1, the number of results.
-inline int push(lua_State* lua, std::uint32_t number) {
+inline int push_int32(lua_State* lua, std::uint32_t number) {
   lua_pushnumber(lua, static_cast<std::int32_t>(number));
   return 1;
 }
 
 // Implements bit.tobit().
-inline int to_bits(lua_State* lua) { return push(lua, bits(lua, 1)); }
+inline int tobit(lua_State* lua) { return push_int32(lua, uint32_argument(lua, 1)); }
 // Implements bit.bnot().
-inline int invert(lua_State* lua) { return push(lua, ~bits(lua, 1)); }
+inline int bitwise_not(lua_State* lua) { return push_int32(lua, ~uint32_argument(lua, 1)); }
 
 // Combines all arguments with the bitwise operator Combine, and pushes the result.
 template <class Combine>
-int combine(lua_State* lua) {
-  std::uint32_t number = bits(lua, 1);
-  for (int i = lua_gettop(lua); i > 1; --i) number = Combine()(number, bits(lua, i));
-  return push(lua, number);
+int fold_arguments(lua_State* lua) {
+  std::uint32_t number = uint32_argument(lua, 1);
+  for (int i = lua_gettop(lua); i > 1; --i) number = Combine()(number, uint32_argument(lua, i));
+  return push_int32(lua, number);
 }
 
 // Returns the second Lua argument as a shift distance from 0 to 31.
-inline int shift_count(lua_State* lua) { return static_cast<int>(bits(lua, 2) & 31); }
-inline int shift_left(lua_State* lua) { return push(lua, bits(lua, 1) << shift_count(lua)); }
-inline int shift_right(lua_State* lua) { return push(lua, bits(lua, 1) >> shift_count(lua)); }
+inline int shift_count_argument(lua_State* lua) {
+  return static_cast<int>(uint32_argument(lua, 2) & 31);
+}
+inline int shift_left(lua_State* lua) {
+  return push_int32(lua, uint32_argument(lua, 1) << shift_count_argument(lua));
+}
+inline int shift_right(lua_State* lua) {
+  return push_int32(lua, uint32_argument(lua, 1) >> shift_count_argument(lua));
+}
 inline int shift_right_arithmetic(lua_State* lua) {
-  const auto number = static_cast<std::int32_t>(bits(lua, 1));
-  return push(lua, static_cast<std::uint32_t>(number >> shift_count(lua)));
+  const auto number = static_cast<std::int32_t>(uint32_argument(lua, 1));
+  return push_int32(lua, static_cast<std::uint32_t>(number >> shift_count_argument(lua)));
 }
 inline int rotate_left(lua_State* lua) {
-  return push(lua, std::rotl(bits(lua, 1), shift_count(lua)));
+  return push_int32(lua, std::rotl(uint32_argument(lua, 1), shift_count_argument(lua)));
 }
 inline int rotate_right(lua_State* lua) {
-  return push(lua, std::rotr(bits(lua, 1), shift_count(lua)));
+  return push_int32(lua, std::rotr(uint32_argument(lua, 1), shift_count_argument(lua)));
 }
-inline int swap_bytes(lua_State* lua) { return push(lua, __builtin_bswap32(bits(lua, 1))); }
+inline int swap_bytes(lua_State* lua) {
+  return push_int32(lua, __builtin_bswap32(uint32_argument(lua, 1)));
+}
 
 // Implements bit.tohex(). A negative digit count selects upper case.
 inline int to_hex(lua_State* lua) {
-  std::uint32_t number = bits(lua, 1);
-  const std::int64_t width = lua_isnone(lua, 2) ? 8 : static_cast<std::int32_t>(bits(lua, 2));
+  std::uint32_t number = uint32_argument(lua, 1);
+  const std::int64_t width =
+      lua_isnone(lua, 2) ? 8 : static_cast<std::int32_t>(uint32_argument(lua, 2));
   const char* const digits = width < 0 ? "0123456789ABCDEF" : "0123456789abcdef";
   std::string text(static_cast<std::size_t>(std::min<std::int64_t>(width < 0 ? -width : width, 8)),
                    '0');
   for (auto digit = text.rbegin(); digit != text.rend(); ++digit, number >>= 4) {
     *digit = digits[number & 15];
   }
-  push_text(lua, text);
+  push_string(lua, text);
   return 1;
 }
 
@@ -167,16 +176,16 @@ inline void open_bit_library(lua_State* lua) {
   namespace lib = bit_library;
   lua_newtable(lua);
   add_functions(lua, {{"arshift", &lib::shift_right_arithmetic},
-                      {"band", &lib::combine<std::bit_and<>>},
-                      {"bnot", &lib::invert},
-                      {"bor", &lib::combine<std::bit_or<>>},
+                      {"band", &lib::fold_arguments<std::bit_and<>>},
+                      {"bnot", &lib::bitwise_not},
+                      {"bor", &lib::fold_arguments<std::bit_or<>>},
                       {"bswap", &lib::swap_bytes},
-                      {"bxor", &lib::combine<std::bit_xor<>>},
+                      {"bxor", &lib::fold_arguments<std::bit_xor<>>},
                       {"lshift", &lib::shift_left},
                       {"rol", &lib::rotate_left},
                       {"ror", &lib::rotate_right},
                       {"rshift", &lib::shift_right},
-                      {"tobit", &lib::to_bits},
+                      {"tobit", &lib::tobit},
                       {"tohex", &lib::to_hex}});
   lua_setglobal(lua, "bit");
 }

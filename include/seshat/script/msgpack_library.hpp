@@ -27,23 +27,26 @@ namespace msgpack_library {
 inline constexpr int kMaxDepth = 16;  // tables that are nested deeper are packed as nil
 
 // Appends the `type` byte, followed by `number` as `size` big-endian bytes.
-inline void append(StringBuilder& out, std::uint8_t type, std::uint64_t number, std::size_t size) {
+inline void append_type_and_number(StringBuilder& out, std::uint8_t type, std::uint64_t number,
+                                   std::size_t size) {
   out.append(static_cast<char>(type));
-  out.append({big_endian(number).data() + 8 - size, size});
+  out.append({to_big_endian(number).data() + 8 - size, size});
 }
 
 inline void append_integer(StringBuilder& out, std::int64_t number) {
   const auto bits = static_cast<std::uint64_t>(number);
   if (number >= 0) {
-    if (number <= 0x7f) return append(out, static_cast<std::uint8_t>(number), 0, 0);
-    if (number <= 0xff) return append(out, 0xcc, bits, 1);
-    if (number <= 0xffff) return append(out, 0xcd, bits, 2);
-    return number <= 0xffffffff ? append(out, 0xce, bits, 4) : append(out, 0xcf, bits, 8);
+    if (number <= 0x7f) return append_type_and_number(out, static_cast<std::uint8_t>(number), 0, 0);
+    if (number <= 0xff) return append_type_and_number(out, 0xcc, bits, 1);
+    if (number <= 0xffff) return append_type_and_number(out, 0xcd, bits, 2);
+    return number <= 0xffffffff ? append_type_and_number(out, 0xce, bits, 4)
+                                : append_type_and_number(out, 0xcf, bits, 8);
   }
-  if (number >= -32) return append(out, static_cast<std::uint8_t>(number), 0, 0);
-  if (number >= -0x80) return append(out, 0xd0, bits, 1);
-  if (number >= -0x8000) return append(out, 0xd1, bits, 2);
-  return number >= -0x80000000LL ? append(out, 0xd2, bits, 4) : append(out, 0xd3, bits, 8);
+  if (number >= -32) return append_type_and_number(out, static_cast<std::uint8_t>(number), 0, 0);
+  if (number >= -0x80) return append_type_and_number(out, 0xd0, bits, 1);
+  if (number >= -0x8000) return append_type_and_number(out, 0xd1, bits, 2);
+  return number >= -0x80000000LL ? append_type_and_number(out, 0xd2, bits, 4)
+                                 : append_type_and_number(out, 0xd3, bits, 8);
 }
 
 inline void append_number(StringBuilder& out, double number) {
@@ -52,31 +55,34 @@ inline void append_number(StringBuilder& out, double number) {
   if (static_cast<double>(integer) == number && !is_lowest) return append_integer(out, integer);
   const auto as_float = static_cast<float>(number);
   if (static_cast<double>(as_float) == number) {
-    return append(out, 0xca, std::bit_cast<std::uint32_t>(as_float), 4);
+    return append_type_and_number(out, 0xca, std::bit_cast<std::uint32_t>(as_float), 4);
   }
-  append(out, 0xcb, std::bit_cast<std::uint64_t>(std::isnan(number) ? std::nan("") : number), 8);
+  append_type_and_number(
+      out, 0xcb, std::bit_cast<std::uint64_t>(std::isnan(number) ? std::nan("") : number), 8);
 }
 
 // Appends `text` as a MessagePack string.
-inline void append_text(StringBuilder& out, std::string_view text) {
+inline void append_string(StringBuilder& out, std::string_view text) {
   const std::size_t size = text.size();
   if (size < 32) {
-    append(out, static_cast<std::uint8_t>(0xa0 | size), 0, 0);
+    append_type_and_number(out, static_cast<std::uint8_t>(0xa0 | size), 0, 0);
   } else if (size <= 0xff) {
-    append(out, 0xd9, size, 1);
+    append_type_and_number(out, 0xd9, size, 1);
   } else {
-    size <= 0xffff ? append(out, 0xda, size, 2) : append(out, 0xdb, size, 4);
+    size <= 0xffff ? append_type_and_number(out, 0xda, size, 2)
+                   : append_type_and_number(out, 0xdb, size, 4);
   }
   out.append(text);
 }
 
 // Appends the header of an array or a map. `small` and `large` are the type bytes for a 4-bit and a
 // 16-bit count: 0x90 and 0xdc for an array, 0x80 and 0xde for a map.
-inline void append_count(StringBuilder& out, std::size_t count, std::uint8_t small,
-                         std::uint8_t large) {
-  if (count <= 15) return append(out, static_cast<std::uint8_t>(small | count), 0, 0);
-  if (count <= 0xffff) return append(out, large, count, 2);
-  append(out, static_cast<std::uint8_t>(large + 1), count, 4);
+inline void append_container_header(StringBuilder& out, std::size_t count, std::uint8_t small,
+                                    std::uint8_t large) {
+  if (count <= 15)
+    return append_type_and_number(out, static_cast<std::uint8_t>(small | count), 0, 0);
+  if (count <= 0xffff) return append_type_and_number(out, large, count, 2);
+  append_type_and_number(out, static_cast<std::uint8_t>(large + 1), count, 4);
 }
 
 // The number of keys in a Lua table, and whether the table is an array.
@@ -86,12 +92,12 @@ struct TableShape {
 };
 
 // Counts the keys of the table at the top of the Lua stack, and checks whether it is an array.
-[[nodiscard]] inline TableShape shape_of(lua_State* lua) {
+[[nodiscard]] inline TableShape inspect_table(lua_State* lua) {
   TableShape shape;
   double greatest = 0;
   begin_traversal(lua, -1);
-  while (next_key(lua, -2)) {
-    charge(lua, 1);
+  while (next_table_entry(lua, -2)) {
+    charge_steps(lua, 1);
     lua_pop(lua, 1);
     const double index = lua_type(lua, -1) == LUA_TNUMBER ? lua_tonumber(lua, -1) : 0;
     shape.is_array = shape.is_array && index > 0 && std::floor(index) == index;
@@ -107,18 +113,18 @@ inline void append_value(lua_State* lua, StringBuilder& out, int depth);
 
 inline void append_table(lua_State* lua, StringBuilder& out, int depth) {
   luaL_checkstack(lua, 4, "in function cmsgpack.pack");
-  const TableShape shape = shape_of(lua);
+  const TableShape shape = inspect_table(lua);
   if (shape.is_array) {
-    append_count(out, shape.count, 0x90, 0xdc);
+    append_container_header(out, shape.count, 0x90, 0xdc);
     for (std::size_t i = 1; i <= shape.count; ++i) {
       lua_rawgeti(lua, -1, static_cast<int>(i));
       append_value(lua, out, depth + 1);
     }
     return;
   }
-  append_count(out, shape.count, 0x80, 0xde);
+  append_container_header(out, shape.count, 0x80, 0xde);
   begin_traversal(lua, -1);
-  while (next_key(lua, -2)) {
+  while (next_table_entry(lua, -2)) {
     lua_pushvalue(lua, -2);
     append_value(lua, out, depth + 1);
     append_value(lua, out, depth + 1);
@@ -126,18 +132,18 @@ inline void append_table(lua_State* lua, StringBuilder& out, int depth) {
 }
 
 inline void append_value(lua_State* lua, StringBuilder& out, int depth) {
-  charge(lua, 10);
+  charge_steps(lua, 10);
   const int type = lua_type(lua, -1);
   if (type == LUA_TSTRING) {
-    append_text(out, text_at(lua, -1));
+    append_string(out, string_at(lua, -1));
   } else if (type == LUA_TNUMBER) {
     append_number(out, lua_tonumber(lua, -1));
   } else if (type == LUA_TBOOLEAN) {
-    append(out, lua_toboolean(lua, -1) != 0 ? 0xc3 : 0xc2, 0, 0);
+    append_type_and_number(out, lua_toboolean(lua, -1) != 0 ? 0xc3 : 0xc2, 0, 0);
   } else if (type == LUA_TTABLE && depth < kMaxDepth) {
     append_table(lua, out, depth);
   } else {
-    append(out, 0xc0, 0, 0);
+    append_type_and_number(out, 0xc0, 0, 0);
   }
   lua_pop(lua, 1);
 }
@@ -151,7 +157,7 @@ inline int pack(lua_State* lua) {
     lua_pushvalue(lua, i);
     append_value(lua, out, 0);
   }
-  return out.push();
+  return out.push_result();
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
@@ -163,43 +169,47 @@ class Reader {
   [[nodiscard]] std::size_t bytes_left() const { return unread_input_.size(); }
 
   // Decodes the next MessagePack value, and pushes it onto the Lua stack.
-  void read() {
+  void read_next_value() {
     constexpr int kMaxDepth = 2000;  // the recursion must fit on the stack of a thread
-    if (++depth_ > kMaxDepth) raise(lua_, "stack overflow (in function cmsgpack.unpack)");
+    if (++depth_ > kMaxDepth) raise_error(lua_, "stack overflow (in function cmsgpack.unpack)");
     luaL_checkstack(lua_, 3, "in function cmsgpack.unpack");
-    read_value();
+    decode_by_type();
     --depth_;
   }
 
  private:
-  void read_value() {
-    charge(lua_, 10);
-    const auto type = static_cast<std::uint8_t>(take(1)[0]);
+  void decode_by_type() {
+    charge_steps(lua_, 10);
+    const auto type = static_cast<std::uint8_t>(take_bytes(1)[0]);
     if (type <= 0x7f || type >= 0xe0) return lua_pushnumber(lua_, static_cast<std::int8_t>(type));
     if (type <= 0x8f) return read_map(type & 0xf);
     if (type <= 0x9f) return read_array(type & 0xf);
-    if (type <= 0xbf) return push_text(lua_, take(type & 0x1f));
+    if (type <= 0xbf) return push_string(lua_, take_bytes(type & 0x1f));
     if (type >= 0xcc && type <= 0xcf) {
-      return lua_pushnumber(lua_, static_cast<double>(number(std::size_t{1} << (type - 0xcc))));
+      return lua_pushnumber(
+          lua_, static_cast<double>(take_unsigned_integer(std::size_t{1} << (type - 0xcc))));
     }
-    if (type >= 0xd0 && type <= 0xd3) return read_signed(std::size_t{1} << (type - 0xd0));
+    if (type >= 0xd0 && type <= 0xd3) return read_signed_integer(std::size_t{1} << (type - 0xd0));
     read_other_type(type);
   }
   // Consumes and returns the next `size` bytes. Raises a Lua error if the input is too short.
-  [[nodiscard]] std::string_view take(std::size_t size) {
-    if (size > unread_input_.size()) raise(lua_, "Missing bytes in input.");
+  [[nodiscard]] std::string_view take_bytes(std::size_t size) {
+    if (size > unread_input_.size()) raise_error(lua_, "Missing bytes in input.");
     const std::string_view taken = unread_input_.substr(0, size);
     unread_input_.remove_prefix(size);
     return taken;
   }
   // Reads a big-endian unsigned integer of `size` bytes.
-  [[nodiscard]] std::uint64_t number(std::size_t size) { return read_big_endian(take(size)); }
-  void read_signed(std::size_t size) {
+  [[nodiscard]] std::uint64_t take_unsigned_integer(std::size_t size) {
+    return read_big_endian(take_bytes(size));
+  }
+  void read_signed_integer(std::size_t size) {
     const int unused_bits = static_cast<int>(64 - 8 * size);
-    const auto value = static_cast<std::int64_t>(number(size) << unused_bits) >> unused_bits;
+    const auto value =
+        static_cast<std::int64_t>(take_unsigned_integer(size) << unused_bits) >> unused_bits;
     lua_pushnumber(lua_, static_cast<double>(value));
   }
-  // Decodes a value whose type byte read_value() does not handle, such as nil, a boolean or a
+  // Decodes a value whose type byte decode_by_type() does not handle, such as nil, a boolean or a
   // float.
   void read_other_type(std::uint8_t type) {
     switch (type) {
@@ -209,36 +219,38 @@ class Reader {
       case 0xc3:
         return lua_pushboolean(lua_, type == 0xc3 ? 1 : 0);
       case 0xca:
-        return lua_pushnumber(lua_, std::bit_cast<float>(static_cast<std::uint32_t>(number(4))));
+        return lua_pushnumber(
+            lua_, std::bit_cast<float>(static_cast<std::uint32_t>(take_unsigned_integer(4))));
       case 0xcb:
-        return lua_pushnumber(lua_, std::bit_cast<double>(number(8)));
+        return lua_pushnumber(lua_, std::bit_cast<double>(take_unsigned_integer(8)));
       case 0xd9:
       case 0xda:
       case 0xdb:
-        return push_text(lua_, take(number(std::size_t{1} << (type - 0xd9))));
+        return push_string(lua_,
+                           take_bytes(take_unsigned_integer(std::size_t{1} << (type - 0xd9))));
       case 0xdc:
       case 0xdd:
-        return read_array(number(type == 0xdc ? 2 : 4));
+        return read_array(take_unsigned_integer(type == 0xdc ? 2 : 4));
       case 0xde:
       case 0xdf:
-        return read_map(number(type == 0xde ? 2 : 4));
+        return read_map(take_unsigned_integer(type == 0xde ? 2 : 4));
       default:
-        raise(lua_, "Bad data format in input.");
+        raise_error(lua_, "Bad data format in input.");
     }
   }
   // Reads and pushes an array. `count` is untrusted, so the table is not preallocated.
   void read_array(std::uint64_t count) {
     lua_newtable(lua_);
     for (std::uint64_t i = 1; i <= count; ++i) {
-      read();
+      read_next_value();
       lua_rawseti(lua_, -2, static_cast<int>(i));
     }
   }
   void read_map(std::uint64_t count) {
     lua_newtable(lua_);
     for (std::uint64_t i = 0; i < count; ++i) {
-      read();
-      read();
+      read_next_value();
+      read_next_value();
       raw_set_field(lua_, -3);
     }
   }
@@ -248,32 +260,32 @@ class Reader {
   int depth_ = 0;
 };
 
-inline constexpr std::int64_t kAllValues = std::numeric_limits<std::int64_t>::max();
+inline constexpr std::int64_t kNoValueLimit = std::numeric_limits<std::int64_t>::max();
 
 // Decodes up to `max_values` MessagePack values from the first Lua argument, starting at byte
 // `offset`, and pushes them.
 inline int unpack_values(lua_State* lua, std::int64_t max_values, std::int64_t offset) {
-  const std::string_view data = text_argument(lua, 1);
+  const std::string_view data = string_argument(lua, 1);
   if (offset < 0 || max_values < 0) {
-    raise(lua, "Invalid request to unpack with offset of %d and limit of %d.",
-          static_cast<int>(offset), static_cast<int>(data.size()));
+    raise_error(lua, "Invalid request to unpack with offset of %d and limit of %d.",
+                static_cast<int>(offset), static_cast<int>(data.size()));
   }
   if (offset > static_cast<std::int64_t>(data.size())) {
-    raise(lua, "Start offset %d greater than input length %d.", static_cast<int>(offset),
-          static_cast<int>(data.size()));
+    raise_error(lua, "Start offset %d greater than input length %d.", static_cast<int>(offset),
+                static_cast<int>(data.size()));
   }
   lua_settop(lua, 1);
   Reader reader(lua, data.substr(static_cast<std::size_t>(offset)));
   int results = 0;
-  for (; reader.bytes_left() > 0 && results < max_values; ++results) reader.read();
-  if (max_values == kAllValues) return results;
+  for (; reader.bytes_left() > 0 && results < max_values; ++results) reader.read_next_value();
+  if (max_values == kNoValueLimit) return results;
   const std::size_t end = data.size() - reader.bytes_left();
   lua_pushnumber(lua, reader.bytes_left() == 0 ? -1 : static_cast<double>(end));
   lua_insert(lua, 2);
   return results + 1;
 }
 
-inline int unpack(lua_State* lua) { return unpack_values(lua, kAllValues, 0); }
+inline int unpack(lua_State* lua) { return unpack_values(lua, kNoValueLimit, 0); }
 inline int unpack_one(lua_State* lua) { return unpack_values(lua, 1, integer_argument(lua, 2, 0)); }
 // Implements cmsgpack.unpack_limit(data, limit [, offset]), which decodes at most `limit` values.
 inline int unpack_limit(lua_State* lua) {

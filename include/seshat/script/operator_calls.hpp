@@ -30,7 +30,7 @@ inline constexpr std::string_view kReplacedOperators = "^%/";
 
 // Returns `source` with the operators replaced by calls, or nullopt if there is none to replace.
 // `source` must be shorter than 2 GB.
-[[nodiscard]] std::optional<std::string> with_operator_calls(std::string_view source);
+[[nodiscard]] std::optional<std::string> rewrite_operators_as_calls(std::string_view source);
 
 // =================================================================================================
 // Bodies
@@ -41,26 +41,28 @@ namespace operator_calls {
 // A lexer for Lua source code.
 class Lexer {
  public:
-  enum class Kind : std::uint8_t { kEnd, kName, kKeyword, kNumber, kString, kSymbol };
+  enum class TokenKind : std::uint8_t { kEnd, kName, kKeyword, kNumber, kString, kSymbol };
 
-  explicit Lexer(std::string_view source) : source_(source) { next(); }
+  explicit Lexer(std::string_view source) : source_(source) { advance(); }
 
-  [[nodiscard]] Kind kind() const { return kind_; }
-  [[nodiscard]] std::string_view text() const { return source_.substr(begin_, end_ - begin_); }
-  // Returns whether the current token is `symbol_or_keyword`.
-  [[nodiscard]] bool is(std::string_view symbol_or_keyword) const {
-    return text() == symbol_or_keyword;
+  [[nodiscard]] TokenKind token_kind() const { return token_kind_; }
+  [[nodiscard]] std::string_view token_text() const {
+    return source_.substr(token_begin_, token_end_ - token_begin_);
   }
-  [[nodiscard]] std::size_t begin() const { return begin_; }
+  // Returns whether the current token is `symbol_or_keyword`.
+  [[nodiscard]] bool token_equals(std::string_view symbol_or_keyword) const {
+    return token_text() == symbol_or_keyword;
+  }
+  [[nodiscard]] std::size_t token_begin() const { return token_begin_; }
   // Returns the offset in the source at which the previous token ends.
-  [[nodiscard]] std::size_t previous_end() const { return previous_end_; }
+  [[nodiscard]] std::size_t previous_token_end() const { return previous_token_end_; }
   // Advances to the next token.
-  void next() {
-    previous_end_ = end_;
+  void advance() {
+    previous_token_end_ = token_end_;
     skip_spaces_and_comments();
-    begin_ = end_;
-    kind_ = read();
-    end_ = std::min(end_, source_.size());
+    token_begin_ = token_end_;
+    token_kind_ = scan_token();
+    token_end_ = std::min(token_end_, source_.size());
   }
 
  private:
@@ -70,7 +72,7 @@ class Lexer {
        "or",  "repeat",   "return", "then", "true",   "until", "while"});
 
   [[nodiscard]] char peek(std::size_t ahead = 0) const {
-    return end_ + ahead < source_.size() ? source_[end_ + ahead] : '\0';
+    return token_end_ + ahead < source_.size() ? source_[token_end_ + ahead] : '\0';
   }
   [[nodiscard]] static bool is_digit(char c) { return c >= '0' && c <= '9'; }
   [[nodiscard]] static bool is_name_character(char c) {
@@ -79,10 +81,11 @@ class Lexer {
   }
   void skip_spaces_and_comments() {
     for (;;) {
-      end_ = std::min(source_.find_first_not_of(" \t\n\v\f\r", end_), source_.size());
+      token_end_ = std::min(source_.find_first_not_of(" \t\n\v\f\r", token_end_), source_.size());
       if (peek() != '-' || peek(1) != '-') return;
-      end_ += 2;
-      if (!skip_long_string()) end_ = std::min(source_.find_first_of("\n\r", end_), source_.size());
+      token_end_ += 2;
+      if (!skip_long_string())
+        token_end_ = std::min(source_.find_first_of("\n\r", token_end_), source_.size());
     }
   }
   // Skips a string of the form [[...]] or [==[...]==]. Returns false if none begins here.
@@ -92,44 +95,45 @@ class Lexer {
     while (peek(1 + level) == '=') ++level;
     if (peek(1 + level) != '[') return false;
     const std::string closing = ']' + std::string(level, '=') + ']';
-    const std::size_t found = source_.find(closing, end_);
-    end_ = found == std::string_view::npos ? source_.size() : found + closing.size();
+    const std::size_t found = source_.find(closing, token_end_);
+    token_end_ = found == std::string_view::npos ? source_.size() : found + closing.size();
     return true;
   }
-  // Scans the next token, moves end_ past it, and returns its kind.
-  [[nodiscard]] Kind read();
+  // Scans the next token, moves token_end_ past it, and returns its kind.
+  [[nodiscard]] TokenKind scan_token();
 
   std::string_view source_;
-  Kind kind_ = Kind::kEnd;
+  TokenKind token_kind_ = TokenKind::kEnd;
   // The offset in `source_` at which the current token begins.
-  std::size_t begin_ = 0;
-  std::size_t end_ = 0;
+  std::size_t token_begin_ = 0;
+  std::size_t token_end_ = 0;
   // The offset in source_ at which the previous token ends.
-  std::size_t previous_end_ = 0;
+  std::size_t previous_token_end_ = 0;
 };
 
-inline Lexer::Kind Lexer::read() {
-  if (end_ == source_.size()) return Kind::kEnd;
+inline Lexer::TokenKind Lexer::scan_token() {
+  if (token_end_ == source_.size()) return TokenKind::kEnd;
   const char first = peek();
   if (is_digit(first) || (first == '.' && is_digit(peek(1)))) {
-    while (is_digit(peek()) || peek() == '.') ++end_;
-    if ((peek() == 'e' || peek() == 'E') && (peek(1) == '+' || peek(1) == '-')) end_ += 2;
-    while (is_name_character(peek())) ++end_;
-    return Kind::kNumber;
+    while (is_digit(peek()) || peek() == '.') ++token_end_;
+    if ((peek() == 'e' || peek() == 'E') && (peek(1) == '+' || peek(1) == '-')) token_end_ += 2;
+    while (is_name_character(peek())) ++token_end_;
+    return TokenKind::kNumber;
   }
   if (is_name_character(first)) {
-    while (is_name_character(peek())) ++end_;
-    return std::ranges::binary_search(kKeywords, text()) ? Kind::kKeyword : Kind::kName;
+    while (is_name_character(peek())) ++token_end_;
+    return std::ranges::binary_search(kKeywords, token_text()) ? TokenKind::kKeyword
+                                                               : TokenKind::kName;
   }
-  if (skip_long_string()) return Kind::kString;
-  ++end_;
+  if (skip_long_string()) return TokenKind::kString;
+  ++token_end_;
   if (first == '"' || first == '\'') {
-    while (end_ < source_.size() && peek() != first) end_ += peek() == '\\' ? 2 : 1;
-    ++end_;
-    return Kind::kString;
+    while (token_end_ < source_.size() && peek() != first) token_end_ += peek() == '\\' ? 2 : 1;
+    ++token_end_;
+    return TokenKind::kString;
   }
-  while (first == '.' && peek() == '.' && end_ < begin_ + 3) ++end_;
-  return Kind::kSymbol;
+  while (first == '.' && peek() == '.' && token_end_ < token_begin_ + 3) ++token_end_;
+  return TokenKind::kSymbol;
 }
 
 // A recursive descent parser that records the edits that turn operators into calls.
@@ -141,72 +145,75 @@ class Rewriter {
   [[nodiscard]] std::optional<std::string> rewrite();
 
  private:
-  using Kind = Lexer::Kind;
+  using Kind = Lexer::TokenKind;
   // The text that an edit adds to the source: a call's opening, comma or closing parenthesis, or a
   // semicolon between statements.
   enum class EditKind : std::uint8_t { kOpening, kComma, kClosing, kSemicolon };
   // A change to the source text at offset `at`, made to turn operators into calls.
   struct Edit {
-    std::uint32_t at;
+    std::uint32_t offset;
     std::int32_t order;  // sort order among edits at the same offset
     EditKind edit_kind;
     char symbol;
   };
 
   // Parses statements or a list of expressions, including the closing bracket or `end`.
-  void parse_sequence() {
+  void parse_until_closing_token() {
     enter_nesting_level();
-    while (lexer_.kind() != Kind::kEnd && !take_closing_token()) {
-      if (take("do") || take("if") || take("[")) {
-        parse_sequence();
-      } else if (begins_operand()) {
+    while (lexer_.token_kind() != Kind::kEnd && !accept_closing_token()) {
+      if (accept_token("do") || accept_token("if") || accept_token("[")) {
+        parse_until_closing_token();
+      } else if (is_at_operand_start()) {
         parse_product();
-        (void)take("-");  // a binary minus must not be parsed as a unary one
+        (void)accept_token("-");  // a binary minus must not be parsed as a unary one
       } else {
-        lexer_.next();
+        lexer_.advance();
       }
     }
     --depth_;
   }
   // Parses factors that are joined by *, / or %.
   void parse_product() {
-    const std::size_t begin = lexer_.begin();
+    const std::size_t begin = lexer_.token_begin();
     parse_factor();
-    while (lexer_.is("*") || lexer_.is("/") || lexer_.is("%")) {
-      const std::size_t at = lexer_.begin();
-      lexer_.next();
-      const std::size_t right = lexer_.begin();
+    while (lexer_.token_equals("*") || lexer_.token_equals("/") || lexer_.token_equals("%")) {
+      const std::size_t at = lexer_.token_begin();
+      lexer_.advance();
+      const std::size_t right = lexer_.token_begin();
       parse_factor();
-      const std::string_view divisor = source_.substr(right, lexer_.previous_end() - right);
-      if (source_[at] == '%' || (source_[at] == '/' && !is_safe_divisor(divisor)))
+      const std::string_view divisor = source_.substr(right, lexer_.previous_token_end() - right);
+      if (source_[at] == '%' || (source_[at] == '/' && !is_nonzero_literal(divisor)))
         replace_by_call(begin, at);
     }
     // If the next statement begins with "(", insert a semicolon. Otherwise Lua would parse that
     // statement as arguments for the result of the inserted call.
-    const bool ends_with_call = !edits_.empty() && edits_.back().at == lexer_.previous_end();
-    if (ends_with_call && lexer_.is("(")) add_edit(lexer_.previous_end(), EditKind::kSemicolon);
+    const bool ends_with_call =
+        !edits_.empty() && edits_.back().offset == lexer_.previous_token_end();
+    if (ends_with_call && lexer_.token_equals("("))
+      add_edit(lexer_.previous_token_end(), EditKind::kSemicolon);
   }
   // Parses any unary operators, followed by an operand or a power.
   void parse_factor() {
-    while (take("-") || take("not") || take("#")) {
+    while (accept_token("-") || accept_token("not") || accept_token("#")) {
     }
-    const std::size_t begin = lexer_.begin();
+    const std::size_t begin = lexer_.token_begin();
     parse_operand();
-    const std::size_t at = lexer_.begin();
-    if (!take("^")) return;
+    const std::size_t at = lexer_.token_begin();
+    if (!accept_token("^")) return;
     enter_nesting_level();
     parse_factor();
     --depth_;
     replace_by_call(begin, at);
   }
   void parse_operand() {
-    const bool has_suffixes = lexer_.kind() == Kind::kName || lexer_.is("(");
-    take("(") || take("{") || take("function") ? parse_sequence() : lexer_.next();
+    const bool has_suffixes = lexer_.token_kind() == Kind::kName || lexer_.token_equals("(");
+    accept_token("(") || accept_token("{") || accept_token("function") ? parse_until_closing_token()
+                                                                       : lexer_.advance();
     while (has_suffixes) {
-      if (take("(") || take("[") || take("{")) {
-        parse_sequence();
-      } else if (take(".") || take(":") || lexer_.kind() == Kind::kString) {
-        lexer_.next();
+      if (accept_token("(") || accept_token("[") || accept_token("{")) {
+        parse_until_closing_token();
+      } else if (accept_token(".") || accept_token(":") || lexer_.token_kind() == Kind::kString) {
+        lexer_.advance();
       } else {
         return;
       }
@@ -218,26 +225,26 @@ class Rewriter {
   void enter_nesting_level() {
     constexpr int kMaxDepth = 250;
     if (++depth_ <= kMaxDepth) return;
-    while (lexer_.kind() != Kind::kEnd) lexer_.next();
+    while (lexer_.token_kind() != Kind::kEnd) lexer_.advance();
   }
   // Consumes the current token if it equals `text`, and returns whether it did.
-  [[nodiscard]] bool take(std::string_view text) {
-    if (!lexer_.is(text)) return false;
-    lexer_.next();
+  [[nodiscard]] bool accept_token(std::string_view text) {
+    if (!lexer_.token_equals(text)) return false;
+    lexer_.advance();
     return true;
   }
-  [[nodiscard]] bool take_closing_token() {
-    return take(")") || take("]") || take("}") || take("end");
+  [[nodiscard]] bool accept_closing_token() {
+    return accept_token(")") || accept_token("]") || accept_token("}") || accept_token("end");
   }
-  [[nodiscard]] bool begins_operand() const {
+  [[nodiscard]] bool is_at_operand_start() const {
     constexpr auto kOperandStarts = std::to_array<std::string_view>(
         {"(", "{", "-", "#", "...", "not", "nil", "true", "false", "function"});
     const bool is_symbol_or_keyword =
-        lexer_.kind() == Kind::kSymbol || lexer_.kind() == Kind::kKeyword;
-    return !is_symbol_or_keyword || std::ranges::count(kOperandStarts, lexer_.text()) != 0;
+        lexer_.token_kind() == Kind::kSymbol || lexer_.token_kind() == Kind::kKeyword;
+    return !is_symbol_or_keyword || std::ranges::count(kOperandStarts, lexer_.token_text()) != 0;
   }
   // Returns whether `text` is a nonzero literal such as 1000. Dividing by it never creates a NaN.
-  [[nodiscard]] static bool is_safe_divisor(std::string_view text) {
+  [[nodiscard]] static bool is_nonzero_literal(std::string_view text) {
     return text.size() < 20 && text.find_first_not_of("0123456789.") == text.npos &&
            text.find_first_of("123456789") != text.npos;
   }
@@ -246,7 +253,7 @@ class Rewriter {
   void replace_by_call(std::size_t begin, std::size_t at) {
     add_edit(begin, EditKind::kOpening, source_[at]);
     add_edit(at, EditKind::kComma);
-    add_edit(lexer_.previous_end(), EditKind::kClosing);
+    add_edit(lexer_.previous_token_end(), EditKind::kClosing);
   }
   // Records an edit of the source at offset `at`. Edits that open calls at the same offset sort in
   // reverse order, because the outer call is found last but must be written first.
@@ -263,15 +270,16 @@ class Rewriter {
 };
 
 inline std::optional<std::string> Rewriter::rewrite() {
-  parse_sequence();
+  parse_until_closing_token();
   if (edits_.empty()) return std::nullopt;
-  std::ranges::sort(edits_, {}, [](const Edit& edit) { return std::pair(edit.at, edit.order); });
+  std::ranges::sort(edits_, {},
+                    [](const Edit& edit) { return std::pair(edit.offset, edit.order); });
   std::string out;
   std::size_t copied = 0;
   for (const Edit& edit : edits_) {
-    out += source_.substr(copied, edit.at - copied);
+    out += source_.substr(copied, edit.offset - copied);
     // A comma replaces the operator, so skip the operator's character.
-    copied = edit.at + (edit.edit_kind == EditKind::kComma ? 1 : 0);
+    copied = edit.offset + (edit.edit_kind == EditKind::kComma ? 1 : 0);
     if (edit.edit_kind == EditKind::kOpening)
       out.append("((\"\")[\"").append(1, edit.symbol).append("\"](");
     if (edit.edit_kind == EditKind::kComma) out += ',';
@@ -283,7 +291,7 @@ inline std::optional<std::string> Rewriter::rewrite() {
 
 }  // namespace operator_calls
 
-inline std::optional<std::string> with_operator_calls(std::string_view source) {
+inline std::optional<std::string> rewrite_operators_as_calls(std::string_view source) {
   return operator_calls::Rewriter(source).rewrite();
 }
 

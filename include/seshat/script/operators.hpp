@@ -30,10 +30,11 @@ namespace operators {
 inline int call_metamethod(lua_State* lua, const char* event) {
   if (luaL_getmetafield(lua, 1, event) == 0 && luaL_getmetafield(lua, 2, event) == 0) {
     const int bad_operand = lua_isnumber(lua, 1) != 0 ? 2 : 1;
-    raise(lua, "attempt to perform arithmetic on a %s value", luaL_typename(lua, bad_operand));
+    raise_error(lua, "attempt to perform arithmetic on a %s value",
+                luaL_typename(lua, bad_operand));
   }
-  constexpr std::uint64_t kStepsOfCall = 30;
-  charge(lua, kStepsOfCall);
+  constexpr std::uint64_t kStepsPerMetamethodCall = 30;
+  charge_steps(lua, kStepsPerMetamethodCall);
   lua_insert(lua, 1);
   lua_call(lua, 2, 1);
   return 1;
@@ -42,7 +43,7 @@ inline int call_metamethod(lua_State* lua, const char* event) {
 // Applies the arithmetic operator `compute` to the two Lua arguments. If either is not a number,
 // calls the metamethod named `event` instead.
 template <class Compute>
-int apply(lua_State* lua, const char* event, Compute compute) {
+int apply_operator(lua_State* lua, const char* event, Compute compute) {
   // Keep exactly two operands: the right one may have been a call with any number of results.
   lua_settop(lua, 2);
   if (lua_isnumber(lua, 1) == 0 || lua_isnumber(lua, 2) == 0) return call_metamethod(lua, event);
@@ -51,25 +52,25 @@ int apply(lua_State* lua, const char* event, Compute compute) {
 }
 
 inline int power(lua_State* lua) {
-  charge(lua, kStepsOfPower);
-  return apply(lua, "__pow", &elementary::pow);
+  charge_steps(lua, kStepsPerExponentiation);
+  return apply_operator(lua, "__pow", &elementary::pow);
 }
 
 inline int modulo(lua_State* lua) {
-  return apply(lua, "__mod", [](double a, double b) { return a - std::floor(a / b) * b; });
+  return apply_operator(lua, "__mod", [](double a, double b) { return a - std::floor(a / b) * b; });
 }
 
 inline int divide(lua_State* lua) {
-  return apply(lua, "__div", [](double a, double b) { return a / b; });
+  return apply_operator(lua, "__div", [](double a, double b) { return a / b; });
 }
 
 }  // namespace operators
 
 // Installs the operator functions as string methods that pairs(string) does not list. Call it after
-// protect_globals().
-inline void open_operators(lua_State* lua) {
+// make_globals_read_only().
+inline void install_operator_functions(lua_State* lua) {
   lua_getglobal(lua, "string");
-  push_read_only_contents(lua, lua_gettop(lua));
+  push_backing_table(lua, lua_gettop(lua));
   lua_newtable(lua);
   lua_newtable(lua);
   add_functions(lua,

@@ -33,7 +33,7 @@ class Matcher {
   Matcher(lua_State* lua, std::string_view subject, std::string_view pattern)
       : lua_(lua), subject_(subject), pattern_(pattern.substr(0, pattern.find('\0'))) {
     if (Runtime::of(lua).version >= ClusterVersion::k1_1)
-      charge(lua, pattern_.size() / kBytesPerStep);
+      charge_steps(lua, pattern_.size() / kBytesPerStep);
   }
 
   // Returns the end of the match that begins at `from`, or kNoMatch if there is none.
@@ -55,14 +55,14 @@ class Matcher {
   // Pushes capture `number` (counted from 0) of the last match onto the Lua stack.
   void push_capture(std::size_t number, std::size_t from, std::size_t end) {
     if (number >= capture_count_) {
-      if (number != 0) raise(lua_, "invalid capture index");
-      return push_text(lua_, subject_.substr(from, end - from));
+      if (number != 0) raise_error(lua_, "invalid capture index");
+      return push_string(lua_, subject_.substr(from, end - from));
     }
     const Capture& capture = captures_[number];
-    if (capture.size == kUnfinishedCapture) raise(lua_, "unfinished capture");
+    if (capture.size == kUnfinishedCapture) raise_error(lua_, "unfinished capture");
     if (capture.size == kPositionCapture)
       return lua_pushnumber(lua_, static_cast<double>(capture.from + 1));
-    push_text(lua_, subject_.substr(capture.from, capture.size));
+    push_string(lua_, subject_.substr(capture.from, capture.size));
   }
 
  private:
@@ -84,9 +84,9 @@ class Matcher {
   // match a single pattern item.
 
   [[nodiscard]] std::size_t match_remaining_pattern(std::size_t from, std::size_t at) {
-    if (++depth_ > kMaxDepth) raise(lua_, "pattern too complex");
-    std::size_t end = kContinue;
-    while (end == kContinue) {
+    if (++depth_ > kMaxDepth) raise_error(lua_, "pattern too complex");
+    std::size_t end = kContinueMatching;
+    while (end == kContinueMatching) {
       count_match_attempts();
       end = at == pattern_.size() ? from : match_item(from, at);
     }
@@ -94,7 +94,7 @@ class Matcher {
     return end;
   }
 
-  // Matches one pattern item, advances `from` and `at`, and returns kContinue. If the item decides
+  // Matches one pattern item, advances `from` and `at`, and returns kContinueMatching. If the item decides
   // the outcome of the whole match, returns the end of the match or kNoMatch instead.
   [[nodiscard]] std::size_t match_item(std::size_t& from, std::size_t& at) {
     const char c = pattern_[at];
@@ -108,18 +108,18 @@ class Matcher {
     if (c == '%' && (next == 'b' || (next >= '0' && next <= '9'))) {
       from = next == 'b' ? match_balanced(from, at + 2) : match_back_reference(from, next);
       at += next == 'b' ? 4 : 2;
-      return from == kNoMatch ? kNoMatch : kContinue;
+      return from == kNoMatch ? kNoMatch : kContinueMatching;
     }
     if (c == '%' && next == 'f') {
       at += 2;
       if (at == pattern_.size() || pattern_[at] != '[') {
-        raise(lua_, "missing '[' after '%%f' in pattern");
+        raise_error(lua_, "missing '[' after '%%f' in pattern");
       }
       const std::size_t set = at;
-      at = end_of_item(set);
-      return match_frontier(from, set, at) ? kContinue : kNoMatch;
+      at = find_pattern_item_end(set);
+      return match_frontier(from, set, at) ? kContinueMatching : kNoMatch;
     }
-    const std::size_t item_end = end_of_item(at);
+    const std::size_t item_end = find_pattern_item_end(at);
     const char quantifier = item_end < pattern_.size() ? pattern_[item_end] : '\0';
     if (quantifier == '*') return match_greedy(from, at, item_end);
     if (quantifier == '-') return match_lazy(from, at, item_end);
@@ -128,11 +128,11 @@ class Matcher {
     if (quantifier == '?') {
       const std::size_t end = matches ? match_remaining_pattern(from + 1, item_end + 1) : kNoMatch;
       at = item_end + 1;
-      return end != kNoMatch ? end : kContinue;
+      return end != kNoMatch ? end : kContinueMatching;
     }
     ++from;
     at = item_end;
-    return matches ? kContinue : kNoMatch;
+    return matches ? kContinueMatching : kNoMatch;
   }
 
   // Matches the pattern item [at, item_end) as often as possible, then backtracks until the rest of
@@ -157,7 +157,7 @@ class Matcher {
   }
 
   [[nodiscard]] std::size_t open_capture(std::size_t from, std::size_t at, std::size_t size) {
-    if (capture_count_ == kMaxCaptures) raise(lua_, "too many captures");
+    if (capture_count_ == kMaxCaptures) raise_error(lua_, "too many captures");
     captures_[capture_count_] = {from, size};
     ++capture_count_;
     const std::size_t end = match_remaining_pattern(from, at);
@@ -169,7 +169,7 @@ class Matcher {
   [[nodiscard]] std::size_t close_capture(std::size_t from, std::size_t at) {
     std::size_t number = capture_count_;
     while (number > 0 && captures_[number - 1].size != kUnfinishedCapture) --number;
-    if (number == 0) raise(lua_, "invalid pattern capture");
+    if (number == 0) raise_error(lua_, "invalid pattern capture");
     Capture& capture = captures_[number - 1];
     capture.size = from - capture.from;
     const std::size_t end = match_remaining_pattern(from, at);
@@ -180,7 +180,7 @@ class Matcher {
   // Matches Lua's %bxy at position `from` of the subject. `at` is the position of x in the pattern.
   // Returns the end of the match, or kNoMatch.
   [[nodiscard]] std::size_t match_balanced(std::size_t from, std::size_t at) {
-    if (at + 2 > pattern_.size()) raise(lua_, "unbalanced pattern");
+    if (at + 2 > pattern_.size()) raise_error(lua_, "unbalanced pattern");
     const char opening = pattern_[at];
     const char closing = pattern_[at + 1];
     if (from >= subject_.size() || subject_[from] != opening) return kNoMatch;
@@ -199,7 +199,7 @@ class Matcher {
   [[nodiscard]] std::size_t match_back_reference(std::size_t from, char digit) {
     const auto number = static_cast<std::size_t>(digit - '1');  // "%0" wraps around and is rejected
     if (number >= capture_count_ || captures_[number].size == kUnfinishedCapture)
-      raise(lua_, "invalid capture index");
+      raise_error(lua_, "invalid capture index");
     if (captures_[number].size == kPositionCapture) return kNoMatch;
     const std::string_view captured =
         subject_.substr(captures_[number].from, captures_[number].size);
@@ -218,10 +218,10 @@ class Matcher {
   // ---- Single characters
 
   // Returns the pattern position after the character class at `at`, such as "x", "%d" or "[a-z]".
-  [[nodiscard]] std::size_t end_of_item(std::size_t at) {
+  [[nodiscard]] std::size_t find_pattern_item_end(std::size_t at) {
     const char c = pattern_[at++];
     if (c == '%') {
-      if (at == pattern_.size()) raise(lua_, "malformed pattern (ends with '%%')");
+      if (at == pattern_.size()) raise_error(lua_, "malformed pattern (ends with '%%')");
       return at + 1;
     }
     if (c != '[') return at;
@@ -231,7 +231,7 @@ class Matcher {
          at == first || at >= pattern_.size() || pattern_[at] != ']';) {
       count_match_attempts();
       if (at < pattern_.size() && pattern_[at] == '%') ++at;
-      if (at >= pattern_.size()) raise(lua_, "malformed pattern (missing ']')");
+      if (at >= pattern_.size()) raise_error(lua_, "malformed pattern (missing ']')");
       ++at;
     }
     return at + 1;
@@ -246,7 +246,7 @@ class Matcher {
       case '.':
         return true;
       case '%':
-        return is_in_class(c, pattern_[at + 1]);
+        return is_in_character_class(c, pattern_[at + 1]);
       case '[':
         return match_set(c, at, item_end);
       default:
@@ -265,7 +265,7 @@ class Matcher {
       count_match_attempts();
       if (pattern_[at] == '%') {
         ++at;
-        if (is_in_class(c, pattern_[at])) return !is_negated;
+        if (is_in_character_class(c, pattern_[at])) return !is_negated;
       } else if (at + 2 < last && pattern_[at + 1] == '-') {
         const auto low = static_cast<unsigned char>(pattern_[at]);
         at += 2;
@@ -279,7 +279,7 @@ class Matcher {
 
   // Returns whether `c` is in a Lua character class. `name` is the class's letter, such as 'd' for
   // %d.
-  [[nodiscard]] static bool is_in_class(char c, char name) {
+  [[nodiscard]] static bool is_in_character_class(char c, char name) {
     const auto code = static_cast<unsigned char>(c);
     const bool is_digit = c >= '0' && c <= '9';
     const bool is_lower = c >= 'a' && c <= 'z';
@@ -316,12 +316,12 @@ class Matcher {
   void count_match_attempts(std::size_t count = 1) {
     uncharged_attempts_ += count;
     if (uncharged_attempts_ < kMatchAttemptsPerCharge) return;
-    charge(lua_, uncharged_attempts_ * 3 / 2);
+    charge_steps(lua_, uncharged_attempts_ * 3 / 2);
     uncharged_attempts_ = 0;
   }
 
   // The result of match_item() that means "this item matched; continue with the next item".
-  static constexpr std::size_t kContinue = kNoMatch - 2;
+  static constexpr std::size_t kContinueMatching = kNoMatch - 2;
 
   lua_State* lua_;
   std::string_view subject_;

@@ -50,7 +50,7 @@ namespace redis_library {
 // ---- Commands -----------------------------------------------------------------------------------
 
 // The arguments of a command, as strings. Numbers are formatted without loss of precision.
-struct Arguments {
+struct CommandArguments {
   // The cost of formatting one number, in steps (simple Lua instructions).
   static constexpr std::uint64_t kStepsPerNumber = 60;
 
@@ -59,19 +59,19 @@ struct Arguments {
   std::size_t size_bytes = 0;
 
   // Reads the arguments from the Lua stack. Returns an error message, or null on success.
-  [[nodiscard]] const char* read(lua_State* lua) {
+  [[nodiscard]] const char* read_from_stack(lua_State* lua) {
     const int count = lua_gettop(lua);
     if (count == 0) return "ERR Please specify at least one argument for this redis lib call";
     words.reserve(static_cast<std::size_t>(count));
     for (int i = 1; i <= count; ++i) {
       if (lua_type(lua, i) == LUA_TNUMBER) {
         numbers.reserve(static_cast<std::size_t>(count));  // keeps the views in `words` valid
-        charge(lua, kStepsPerNumber);
+        charge_steps(lua, kStepsPerNumber);
         const double number = lua_tonumber(lua, i) + 0.0;  // -0 becomes 0
         words.push_back(
             numbers.emplace_back(std::isnan(number) ? "-nan" : resp::number_text(number)));
       } else if (lua_type(lua, i) == LUA_TSTRING) {
-        words.push_back(text_at(lua, i));
+        words.push_back(string_at(lua, i));
       } else {
         return "ERR Lua redis lib command arguments must be strings or integers";
       }
@@ -82,29 +82,30 @@ struct Arguments {
 };
 
 // Runs the command on the Lua stack and pushes its reply. Returns whether the reply is an error.
-inline bool push_reply_of_command(lua_State* lua) {
+inline bool call_and_push_reply(lua_State* lua) {
   constexpr std::uint64_t kStepsPerCommand = 200;  // about a microsecond
   if (Runtime::of(lua).commands == nullptr) {
-    raise(lua, "commands can't be called while a library is loaded");
+    raise_error(lua, "commands can't be called while a library is loaded");
   }
-  Arguments arguments;
-  if (const char* const problem = arguments.read(lua)) {
+  CommandArguments arguments;
+  if (const char* const problem = arguments.read_from_stack(lua)) {
     push_error(lua, problem);
     return true;
   }
-  charge(lua, kStepsPerCommand + arguments.size_bytes / kCharactersPerStep);
+  charge_steps(lua, kStepsPerCommand + arguments.size_bytes / kCharactersPerStep);
   Runtime& runtime = Runtime::of(lua);
-  charge(lua, runtime.commands->extra_steps(arguments.words));
+  charge_steps(lua, runtime.commands->extra_steps(arguments.words));
   // Arguments can exceed the memory limit: a script may pass one string many times, and the command
   // copies it each time.
-  if (arguments.size_bytes > runtime.arena.limit_bytes()) stop(lua, Stop::kMemory);
+  if (arguments.size_bytes > runtime.arena.limit_bytes())
+    stop_script(lua, StopReason::kMemoryLimit);
   std::string reply;
-  if (!runtime.sync_step_budget()) stop(lua, Stop::kSteps);
+  if (!runtime.sync_step_budget()) stop_script(lua, StopReason::kStepLimit);
   if (!runtime.commands->call(arguments.words, runtime.protocol, reply)) {
-    stop(lua, Stop::kAbandoned);
+    stop_script(lua, StopReason::kAbortedByHost);
   }
-  if (!runtime.sync_step_budget()) stop(lua, Stop::kSteps);
-  charge(lua, reply.size() / kBytesPerStep);
+  if (!runtime.sync_step_budget()) stop_script(lua, StopReason::kStepLimit);
+  charge_steps(lua, reply.size() / kBytesPerStep);
   lua_settop(lua, 0);  // pop the arguments to make room for the reply
   push_reply(lua, reply);
   return reply.starts_with('-');
@@ -112,29 +113,29 @@ inline bool push_reply_of_command(lua_State* lua) {
 
 // Implements redis.call().
 inline int call(lua_State* lua) {
-  if (push_reply_of_command(lua)) return lua_error(lua);
+  if (call_and_push_reply(lua)) return lua_error(lua);
   return 1;
 }
 
 // Implements redis.pcall(), which returns a command's error instead of raising it.
 inline int protected_call(lua_State* lua) {
-  (void)push_reply_of_command(lua);
+  (void)call_and_push_reply(lua);
   return 1;
 }
 
 // Implements redis.acl_check_cmd(), which tells whether the user may run a command.
-inline int may_call(lua_State* lua) {
+inline int acl_check_cmd(lua_State* lua) {
   constexpr std::uint64_t kStepsPerCheck = 200;
-  const Commands* const commands = Runtime::of(lua).commands;
-  if (commands == nullptr) raise(lua, "commands can't be checked while a library is loaded");
-  Arguments arguments;
-  if (const char* const problem = arguments.read(lua)) {
+  const ScriptHost* const commands = Runtime::of(lua).commands;
+  if (commands == nullptr) raise_error(lua, "commands can't be checked while a library is loaded");
+  CommandArguments arguments;
+  if (const char* const problem = arguments.read_from_stack(lua)) {
     push_error(lua, problem);
     return lua_error(lua);
   }
-  charge(lua, kStepsPerCheck + 16 * arguments.words.size() + arguments.size_bytes);
-  const std::optional<bool> is_allowed = commands->may_call(arguments.words);
-  if (!Runtime::of(lua).sync_step_budget()) stop(lua, Stop::kSteps);
+  charge_steps(lua, kStepsPerCheck + 16 * arguments.words.size() + arguments.size_bytes);
+  const std::optional<bool> is_allowed = commands->is_command_allowed(arguments.words);
+  if (!Runtime::of(lua).sync_step_budget()) stop_script(lua, StopReason::kStepLimit);
   if (!is_allowed) raise_redis_error(lua, "Invalid command passed to redis.acl_check_cmd()");
   lua_pushboolean(lua, *is_allowed ? 1 : 0);
   return 1;
@@ -144,14 +145,14 @@ inline int may_call(lua_State* lua) {
 
 // Calls push(text) if the only argument is a string. Otherwise pushes an error.
 template <class Push>
-int reply_with(lua_State* lua, Push push) {
+int with_string_argument(lua_State* lua, Push push) {
   const bool is_text = lua_gettop(lua) == 1 && lua_type(lua, 1) == LUA_TSTRING;
-  is_text ? push(text_at(lua, 1)) : push_error(lua, "ERR wrong number or type of arguments");
+  is_text ? push(string_at(lua, 1)) : push_error(lua, "ERR wrong number or type of arguments");
   return 1;
 }
 
 inline int error_reply(lua_State* lua) {
-  return reply_with(lua, [&](std::string_view text) {
+  return with_string_argument(lua, [&](std::string_view text) {
     if (text.starts_with('-')) text.remove_prefix(1);
     // A message of a single word has no error code, so prefix it with "ERR".
     const bool has_code = text.find(' ') != text.npos;
@@ -160,7 +161,7 @@ inline int error_reply(lua_State* lua) {
 }
 
 inline int status_reply(lua_State* lua) {
-  return reply_with(lua, [&](std::string_view) {
+  return with_string_argument(lua, [&](std::string_view) {
     lua_createtable(lua, 0, 1);
     lua_pushvalue(lua, 1);
     lua_setfield(lua, -2, "ok");
@@ -180,17 +181,17 @@ inline int set_protocol(lua_State* lua) {
 // ---- Others -------------------------------------------------------------------------------------
 
 // Implements redis.sha1hex().
-inline int sha1_of(lua_State* lua) {
+inline int sha1hex(lua_State* lua) {
   if (lua_gettop(lua) != 1) raise_redis_error(lua, "wrong number of arguments");
-  const std::string_view text = text_argument(lua, 1);
-  charge(lua, 200 + 2 * text.size());
-  push_text(lua, sha1_hex(text));
+  const std::string_view text = string_argument(lua, 1);
+  charge_steps(lua, 200 + 2 * text.size());
+  push_string(lua, sha1_hex(text));
   return 1;
 }
 
 // Implements redis.log().
 inline int log(lua_State* lua) {
-  constexpr std::size_t kMaxBytes = 1024;
+  constexpr std::size_t kMaxMessageBytes = 1024;
   const int count = lua_gettop(lua);
   if (count < 2) raise_redis_error(lua, "redis.log() requires two arguments or more.");
   if (lua_isnumber(lua, 1) == 0) {
@@ -199,13 +200,13 @@ inline int log(lua_State* lua) {
   const std::int64_t level = integer_argument(lua, 1);
   if (level < 0 || level > 3) raise_redis_error(lua, "Invalid log level.");
   std::string text;
-  for (int i = 2; i <= count && text.size() < kMaxBytes; ++i) {
+  for (int i = 2; i <= count && text.size() < kMaxMessageBytes; ++i) {
     if (lua_isstring(lua, i) == 0) continue;
     if (i > 2) text += ' ';
-    text += text_at(lua, i).substr(0, kMaxBytes);
+    text += string_at(lua, i).substr(0, kMaxMessageBytes);
   }
-  charge(lua, 1000);
-  Commands* const commands = Runtime::of(lua).commands;
+  charge_steps(lua, 1000);
+  ScriptHost* const commands = Runtime::of(lua).commands;
   if (commands != nullptr) commands->log(static_cast<int>(level), text);
   return 0;
 }
@@ -227,7 +228,7 @@ inline int set_repl(lua_State* lua) {
 }
 
 // redis.debug() and redis.breakpoint() do nothing, because there is no debugger.
-inline int do_nothing(lua_State* /*lua*/) { return 0; }
+inline int debug_stub(lua_State* /*lua*/) { return 0; }
 inline int breakpoint(lua_State* lua) {
   lua_pushboolean(lua, 0);
   return 1;
@@ -238,11 +239,11 @@ inline int breakpoint(lua_State* lua) {
 // Returns the string or number at `index` as a string. Raises `problem` for any other type.
 inline std::string string_or_raise(lua_State* lua, int index, std::string_view problem) {
   if (lua_isstring(lua, index) == 0) raise_redis_error(lua, problem);
-  return std::string(text_at(lua, index));
+  return std::string(string_at(lua, index));
 }
 
 // Converts the flags table of redis.register_function(), at stack position `index`, to a bit mask.
-inline std::uint32_t read_flags(lua_State* lua, int index) {
+inline std::uint32_t read_function_flags(lua_State* lua, int index) {
   if (!lua_istable(lua, index)) {
     raise_redis_error(
         lua,
@@ -250,11 +251,11 @@ inline std::uint32_t read_flags(lua_State* lua, int index) {
   }
   std::uint32_t flags = 0;
   for (int i = 1;; ++i) {
-    charge(lua, 1);
+    charge_steps(lua, 1);
     lua_rawgeti(lua, index, i);
     if (lua_isnil(lua, -1)) break;
     const std::uint32_t flag =
-        lua_type(lua, -1) == LUA_TSTRING ? function_flag(text_at(lua, -1)) : 0;
+        lua_type(lua, -1) == LUA_TSTRING ? parse_function_flag(string_at(lua, -1)) : 0;
     if (flag == 0) raise_redis_error(lua, "unknown flag given");
     flags |= flag;
     lua_pop(lua, 1);
@@ -264,7 +265,7 @@ inline std::uint32_t read_flags(lua_State* lua, int index) {
 }
 
 // Reads the arguments of register_function('name', callback).
-inline LibraryFunction read_arguments(lua_State* lua) {
+inline LibraryFunction read_positional_arguments(lua_State* lua) {
   LibraryFunction function;
   function.name =
       string_or_raise(lua, 1, "first argument to redis.register_function must be a string");
@@ -277,11 +278,11 @@ inline LibraryFunction read_arguments(lua_State* lua) {
 // Reads the arguments of register_function{function_name = 'name', callback = ..., flags = {...},
 // description = ...}. Leaves the callback as the second value on the stack.
 inline LibraryFunction read_named_arguments(lua_State* lua) {
-  constexpr int kTableIndex = 1;
+  constexpr int kTableStackIndex = 1;
   constexpr int kCallbackStackIndex = 2;
-  constexpr int kName = 3;
-  constexpr int kValue = 4;
-  if (!lua_istable(lua, kTableIndex)) {
+  constexpr int kNameStackIndex = 3;
+  constexpr int kValueStackIndex = 4;
+  if (!lua_istable(lua, kTableStackIndex)) {
     raise_redis_error(
         lua,
         "calling redis.register_function with a single argument is only applicable to Lua table "
@@ -290,26 +291,28 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
   LibraryFunction function;
   bool has_name = false;
   lua_pushnil(lua);
-  begin_traversal(lua, kTableIndex);
-  for (; next_key(lua, kTableIndex); lua_settop(lua, kName)) {
-    const bool is_text = lua_type(lua, kName) == LUA_TSTRING;
-    const std::string_view name = is_text ? text_at(lua, kName) : std::string_view();
+  begin_traversal(lua, kTableStackIndex);
+  for (; next_table_entry(lua, kTableStackIndex); lua_settop(lua, kNameStackIndex)) {
+    const bool is_text = lua_type(lua, kNameStackIndex) == LUA_TSTRING;
+    const std::string_view name = is_text ? string_at(lua, kNameStackIndex) : std::string_view();
     if (equals_ignoring_case(name, "function_name")) {
       has_name = true;
       function.name = string_or_raise(
-          lua, kValue, "function_name argument given to redis.register_function must be a string");
+          lua, kValueStackIndex,
+          "function_name argument given to redis.register_function must be a string");
     } else if (equals_ignoring_case(name, "description")) {
-      function.description = string_or_raise(
-          lua, kValue, "description argument given to redis.register_function must be a string");
+      function.description =
+          string_or_raise(lua, kValueStackIndex,
+                          "description argument given to redis.register_function must be a string");
     } else if (equals_ignoring_case(name, "callback")) {
-      if (!lua_isfunction(lua, kValue)) {
+      if (!lua_isfunction(lua, kValueStackIndex)) {
         raise_redis_error(lua,
                           "callback argument given to redis.register_function must be a function");
       }
-      lua_pushvalue(lua, kValue);
+      lua_pushvalue(lua, kValueStackIndex);
       lua_replace(lua, kCallbackStackIndex);
     } else if (equals_ignoring_case(name, "flags")) {
-      function.flags = read_flags(lua, kValue);
+      function.flags = read_function_flags(lua, kValueStackIndex);
     } else {
       raise_redis_error(lua, "unknown argument given to redis.register_function");
     }
@@ -333,11 +336,12 @@ inline int register_function(lua_State* lua) {
   if (count != 1 && count != 2) {
     raise_redis_error(lua, "wrong number of arguments to redis.register_function");
   }
-  LibraryFunction function = count == 1 ? read_named_arguments(lua) : read_arguments(lua);
+  LibraryFunction function =
+      count == 1 ? read_named_arguments(lua) : read_positional_arguments(lua);
   const std::size_t size_bytes = function.name.size() + function.description.value_or("").size();
-  charge(lua, 100 + functions->size() / 16 + size_bytes);
-  if (!is_function_name(function.name)) {
-    push_error(lua, kInvalidNameText);
+  charge_steps(lua, 100 + functions->size() / 16 + size_bytes);
+  if (!is_valid_function_name(function.name)) {
+    push_error(lua, kInvalidLibraryNameError);
     return lua_error(lua);
   }
   const bool is_known = std::ranges::any_of(*functions, [&](const LibraryFunction& other) {
@@ -345,7 +349,7 @@ inline int register_function(lua_State* lua) {
   });
   if (is_known) raise_redis_error(lua, "Function already exists in the library");
   lua_rawgeti(lua, LUA_REGISTRYINDEX, kFunctionsRegistryIndex);
-  push_text(lua, function.name);
+  push_string(lua, function.name);
   lua_pushvalue(lua, 2);
   lua_rawset(lua, -3);
   functions->push_back(std::move(function));
@@ -368,17 +372,17 @@ inline void set_register_function_visible(lua_State* lua, int index, bool is_all
 inline void open_redis_library(lua_State* lua) {
   namespace lib = redis_library;
   lua_newtable(lua);
-  add_functions(lua, {{"acl_check_cmd", &lib::may_call},
+  add_functions(lua, {{"acl_check_cmd", &lib::acl_check_cmd},
                       {"breakpoint", &lib::breakpoint},
                       {"call", &lib::call},
-                      {"debug", &lib::do_nothing},
+                      {"debug", &lib::debug_stub},
                       {"error_reply", &lib::error_reply},
                       {"log", &lib::log},
                       {"pcall", &lib::protected_call},
                       {"replicate_commands", &lib::replicate_commands},
                       {"set_repl", &lib::set_repl},
                       {"setresp", &lib::set_protocol},
-                      {"sha1hex", &lib::sha1_of},
+                      {"sha1hex", &lib::sha1hex},
                       {"status_reply", &lib::status_reply}});
   struct Constant {
     const char* name;

@@ -25,7 +25,7 @@ namespace seshat::script {
 // Pushes an error as Redis represents it, {err = text}. `text` begins with an error code.
 inline void push_error(lua_State* lua, std::string_view text) {
   lua_createtable(lua, 0, 1);
-  push_text(lua, text);
+  push_string(lua, text);
   lua_setfield(lua, -2, "err");
 }
 
@@ -40,42 +40,44 @@ class ReplyReader {
         is_resp3_(Runtime::of(lua).protocol == resp::Protocol::kResp3) {}
 
   // Parses the next RESP value, and pushes it onto the Lua stack.
-  void read() {
+  void push_next_value() {
     luaL_checkstack(lua_, 4, "the reply is nested too deep");
-    charge(lua_, 12);
+    charge_steps(lua_, 12);
     const char type = unread_input_.at(0);
     const std::string_view line = take_line().substr(1);
     switch (type) {
       case ':':
-        return lua_pushnumber(lua_, static_cast<double>(integer(line)));
+        return lua_pushnumber(lua_, static_cast<double>(parse_integer_or_zero(line)));
       case '+':
-        return push_field("ok", line);
+        return push_single_field_table("ok", line);
       case '-':
         push_error(lua_, line);
         lua_pushboolean(lua_, 1);
         return lua_setfield(lua_, -2, "ignore_error_stats_update");
       case '$':
-        return integer(line) < 0 ? push_null() : push_text(lua_, take_text(line));
+        return parse_integer_or_zero(line) < 0 ? push_null()
+                                               : push_string(lua_, take_bulk_string(line));
       case '*':
       case '>':
-        return integer(line) < 0 ? push_null() : push_array(integer(line));
+        return parse_integer_or_zero(line) < 0 ? push_null()
+                                               : push_array(parse_integer_or_zero(line));
       case '_':
         return push_null();
       case '#':
         return lua_pushboolean(lua_, line == "t" ? 1 : 0);
       case '%':
-        return push_members("map", integer(line), true);
+        return push_map_or_set("map", parse_integer_or_zero(line), true);
       case '~':
-        return push_members("set", integer(line), false);
+        return push_map_or_set("set", parse_integer_or_zero(line), false);
       case ',':
-        push_text(lua_, line);
+        push_string(lua_, line);
         lua_pushnumber(lua_, lua_tonumber(lua_, -1));
         lua_remove(lua_, -2);
-        return wrap("double");
+        return wrap_in_table("double");
       case '(':
-        return push_field("big_number", line);
+        return push_single_field_table("big_number", line);
       case '=':
-        return push_verbatim(take_text(line));
+        return push_verbatim(take_bulk_string(line));
       default:
         return lua_pushnil(lua_);
     }
@@ -83,7 +85,7 @@ class ReplyReader {
 
  private:
   // Parses a RESP integer. Returns 0 if `text` is invalid.
-  [[nodiscard]] static std::int64_t integer(std::string_view text) {
+  [[nodiscard]] static std::int64_t parse_integer_or_zero(std::string_view text) {
     return resp::parse_integer(text).value_or(0);
   }
   [[nodiscard]] std::string_view take_line() {
@@ -94,51 +96,52 @@ class ReplyReader {
   }
   // Consumes and returns the contents of a bulk or verbatim string. `size` is its length in
   // decimal.
-  [[nodiscard]] std::string_view take_text(std::string_view size) {
-    const std::string_view text = unread_input_.substr(0, static_cast<std::size_t>(integer(size)));
+  [[nodiscard]] std::string_view take_bulk_string(std::string_view size) {
+    const std::string_view text =
+        unread_input_.substr(0, static_cast<std::size_t>(parse_integer_or_zero(size)));
     unread_input_.remove_prefix(text.size() + 2);
     return text;
   }
   void push_null() { is_resp3_ ? lua_pushnil(lua_) : lua_pushboolean(lua_, 0); }
   // Replaces the value at the top of the Lua stack by the table {name = value}.
-  void wrap(const char* name) {
+  void wrap_in_table(const char* name) {
     lua_createtable(lua_, 0, 1);
     lua_insert(lua_, -2);
     lua_setfield(lua_, -2, name);
   }
   // Pushes a new Lua table whose only field, `name`, holds `text`.
-  void push_field(const char* name, std::string_view text) {
-    push_text(lua_, text);
-    wrap(name);
+  void push_single_field_table(const char* name, std::string_view text) {
+    push_string(lua_, text);
+    wrap_in_table(name);
   }
   void push_array(std::int64_t count) {
     lua_createtable(lua_, static_cast<int>(count), 0);
     for (std::int64_t i = 1; i <= count; ++i) {
-      read();
+      push_next_value();
       lua_rawseti(lua_, -2, static_cast<int>(i));
     }
   }
   // Reads a map or a set, and pushes {name = table}. Members of a set become keys with the value
   // true.
-  void push_members(const char* name, std::int64_t count, bool have_values) {
+  void push_map_or_set(const char* name, std::int64_t count, bool have_values) {
     lua_createtable(lua_, 0, static_cast<int>(count));
     for (std::int64_t i = 0; i < count; ++i) {
-      read();
+      push_next_value();
       if (have_values) {
-        read();
+        push_next_value();
       } else {
         lua_pushboolean(lua_, 1);
       }
       raw_set_field(lua_, -3);
     }
-    wrap(name);
+    wrap_in_table(name);
   }
   void push_verbatim(std::string_view text) {
     constexpr std::size_t kFormatSize = 3;
-    push_field("format", text.substr(0, kFormatSize));
-    push_text(lua_, text.substr(kFormatSize + 1));
+    push_single_field_table("format", text.substr(0, kFormatSize));
+    push_string(lua_, text.substr(kFormatSize + 1));
     lua_setfield(lua_, -2, "string");
-    wrap("verbatim_string");
+    wrap_in_table("verbatim_string");
   }
 
   lua_State* lua_;
@@ -153,7 +156,7 @@ class ReplyBuilder {
       : lua_(lua), reply_(reply), reply_start_offset_(reply.size()), max_bytes_(max_bytes) {}
 
   // Pops the value at the top of the Lua stack, and appends it to the RESP reply.
-  void append(int depth) {
+  void pop_and_append_value(int depth) {
     if (depth > kMaxDepth || lua_checkstack(lua_, 4) == 0) {
       reply_.error("ERR reached lua stack limit");
     } else {
@@ -162,8 +165,9 @@ class ReplyBuilder {
     lua_pop(lua_, 1);
     const std::size_t size = reply_.size() - reply_start_offset_;
     if (size > max_bytes_)
-      stop(lua_, size > Runtime::of(lua_).arena.limit_bytes() ? Stop::kMemory : Stop::kReply);
-    charge(lua_, 12 + (size - charged_bytes_) / kBytesPerStep);
+      stop_script(lua_, size > Runtime::of(lua_).arena.limit_bytes() ? StopReason::kMemoryLimit
+                                                                     : StopReason::kReplyTooLarge);
+    charge_steps(lua_, 12 + (size - charged_bytes_) / kBytesPerStep);
     charged_bytes_ = size;
   }
 
@@ -176,7 +180,7 @@ class ReplyBuilder {
   void append_value(int depth) {
     switch (lua_type(lua_, -1)) {
       case LUA_TSTRING:
-        return reply_.bulk(text_at(lua_, -1));
+        return reply_.bulk(string_at(lua_, -1));
       case LUA_TNUMBER:
         return reply_.integer(to_integer(lua_tonumber(lua_, -1)));
       case LUA_TBOOLEAN:
@@ -195,7 +199,7 @@ class ReplyBuilder {
 
   // Pushes the field `name` of the table at the top of the stack. Returns false and pushes nothing
   // if the field does not have the Lua type `type`.
-  [[nodiscard]] bool push_field(const char* name, int type) {
+  [[nodiscard]] bool try_push_field(const char* name, int type) {
     lua_pushstring(lua_, name);
     charge_lookup(lua_, -2, -1);
     lua_rawget(lua_, -2);
@@ -205,20 +209,20 @@ class ReplyBuilder {
   }
 
   void append_table(int depth) {
-    charge(lua_, 80);  // cost of the field lookups below
-    if (push_field("err", LUA_TSTRING)) {
-      reply_.error(text_at(lua_, -1));
-    } else if (push_field("ok", LUA_TSTRING)) {
-      reply_.simple_string(text_at(lua_, -1));
-    } else if (push_field("double", LUA_TNUMBER)) {
+    charge_steps(lua_, 80);  // cost of the field lookups below
+    if (try_push_field("err", LUA_TSTRING)) {
+      reply_.error(string_at(lua_, -1));
+    } else if (try_push_field("ok", LUA_TSTRING)) {
+      reply_.simple_string(string_at(lua_, -1));
+    } else if (try_push_field("double", LUA_TNUMBER)) {
       reply_.double_number(lua_tonumber(lua_, -1));
-    } else if (push_field("map", LUA_TTABLE)) {
-      append_members(depth, true);
-    } else if (push_field("set", LUA_TTABLE)) {
-      append_members(depth, false);
-    } else if (push_field("big_number", LUA_TSTRING)) {
+    } else if (try_push_field("map", LUA_TTABLE)) {
+      append_map_or_set(depth, true);
+    } else if (try_push_field("set", LUA_TTABLE)) {
+      append_map_or_set(depth, false);
+    } else if (try_push_field("big_number", LUA_TSTRING)) {
       append_big_number();
-    } else if (push_field("verbatim_string", LUA_TTABLE)) {
+    } else if (try_push_field("verbatim_string", LUA_TTABLE)) {
       append_verbatim();
     } else {
       return append_array(depth);
@@ -228,38 +232,38 @@ class ReplyBuilder {
 
   // Appends a big number. CR and LF become spaces, because they would end the reply early.
   void append_big_number() {
-    std::string number(text_at(lua_, -1));
+    std::string number(string_at(lua_, -1));
     for (char& c : number) c = c == '\r' || c == '\n' ? ' ' : c;
     reply_.big_number(number);
   }
 
   // Appends a RESP3 verbatim string, from the Lua table's fields "format" and "string".
   void append_verbatim() {
-    const bool has_text = push_field("string", LUA_TSTRING);
+    const bool has_text = try_push_field("string", LUA_TSTRING);
     if (!has_text) return reply_.null();
-    const std::string_view text = text_at(lua_, -1);
+    const std::string_view text = string_at(lua_, -1);
     lua_pop(lua_, 1);  // `text` stays valid, because the table refers to the string
-    if (!push_field("format", LUA_TSTRING)) return reply_.null();
-    reply_.verbatim(text_at(lua_, -1), text);
+    if (!try_push_field("format", LUA_TSTRING)) return reply_.null();
+    reply_.verbatim(string_at(lua_, -1), text);
     lua_pop(lua_, 1);
   }
 
   // Appends the table at the top of the stack as a map if `with_values` is set, or else as a set of
   // its keys.
-  void append_members(int depth, bool with_values) {
+  void append_map_or_set(int depth, bool with_values) {
     std::size_t count = 0;
     begin_traversal(lua_, -1);
-    for (; next_key(lua_, -2); ++count) {
-      charge(lua_, 1);
+    for (; next_table_entry(lua_, -2); ++count) {
+      charge_steps(lua_, 1);
       lua_pop(lua_, 1);
     }
     with_values ? reply_.map(count) : reply_.set(count);
     begin_traversal(lua_, -1);
-    while (next_key(lua_, -2)) {
+    while (next_table_entry(lua_, -2)) {
       lua_pushvalue(lua_, -2);
-      append(depth + 1);
+      pop_and_append_value(depth + 1);
       if (with_values) {
-        append(depth + 1);
+        pop_and_append_value(depth + 1);
       } else {
         lua_pop(lua_, 1);
       }
@@ -270,7 +274,7 @@ class ReplyBuilder {
   void append_array(int depth) {
     int count = 0;
     for (bool is_end = false; !is_end;) {
-      charge(lua_, 1);
+      charge_steps(lua_, 1);
       lua_rawgeti(lua_, -1, count + 1);
       is_end = lua_isnil(lua_, -1);
       count += is_end ? 0 : 1;
@@ -280,7 +284,7 @@ class ReplyBuilder {
     reply_.array(static_cast<std::size_t>(count));
     for (int i = 1; i <= count; ++i) {
       lua_rawgeti(lua_, -1, i);
-      append(depth + 1);
+      pop_and_append_value(depth + 1);
     }
   }
 
@@ -297,14 +301,14 @@ class ReplyBuilder {
 // Converts a command's RESP reply to a Lua value, and pushes that value. `reply` must be
 // well-formed, and in the RESP version that the script has selected.
 inline void push_reply(lua_State* lua, std::string_view reply) {
-  reply_detail::ReplyReader(lua, reply).read();
+  reply_detail::ReplyReader(lua, reply).push_next_value();
 }
 
 // Appends the value at the top of the Lua stack to `reply`, as RESP. Stops the script if the
 // encoded value exceeds `max_bytes`.
 inline void append_reply(lua_State* lua, resp::Writer& reply, std::size_t max_bytes) {
   lua_pushvalue(lua, -1);
-  reply_detail::ReplyBuilder(lua, reply, max_bytes).append(0);
+  reply_detail::ReplyBuilder(lua, reply, max_bytes).pop_and_append_value(0);
 }
 
 }  // namespace seshat::script

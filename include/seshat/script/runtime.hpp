@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/runtime.hpp - counts what a running script uses, and stops it at its limits.
 //
-//   instructions ── hook ──> Runtime::spend() <── charge() ── library functions
+//   instructions ── hook ──> Runtime::spend_steps() <── charge_steps() ── library functions
 //   allocations  ───────────>     │
-//                                 └── nothing left: stop() ──> the script ends, whatever it catches
+//                                 └── nothing left: stop_script() ──> the script ends, whatever it catches
 //
 // A step is the time of a simple instruction, about 4 ns. Work that takes longer costs more: a
 // function of a library charges for what it does, an allocation for its size, and vm_costs.hpp
@@ -11,7 +11,7 @@
 // and so is the instruction at which a script is stopped.
 //
 // How a script is stopped: Lua calls the script's error handler for every error but "not enough
-// memory", and while a hook runs, that handler would not be counted. So stop() always fails an
+// memory", and while a hook runs, that handler would not be counted. So stop_script() always fails an
 // allocation. Functions that catch errors (base_library.hpp) then call rethrow_if_stopped().
 //
 // Lua is compiled as C++: its errors are exceptions, and destructors run.
@@ -47,7 +47,7 @@
 namespace seshat::script {
 
 // The size limit for strings in a script. Larger ones could not be stored anyway.
-inline constexpr std::size_t kMaxTextBytes = 64 << 20;
+inline constexpr std::size_t kMaxLuaStringBytes = 64 << 20;
 // Copying or comparing this many bytes costs one step (the time of a simple Lua instruction).
 inline constexpr std::size_t kBytesPerStep = 32;
 // Scanning this many characters one by one costs one step.
@@ -56,18 +56,18 @@ inline constexpr std::uint64_t kStepsToFormatNumber =
     150;  // cost of converting a number to a string
 
 // Why a script was stopped.
-enum class Stop : std::uint8_t {
+enum class StopReason : std::uint8_t {
   kNone,
-  kSteps,      // the script ran too long
-  kMemory,     // the script needed too much memory
-  kReply,      // the script's reply was too large
-  kAbandoned,  // the host aborted the script: Commands::call() returned false
+  kStepLimit,      // the script ran too long
+  kMemoryLimit,    // the script needed too much memory
+  kReplyTooLarge,  // the script's reply was too large
+  kAbortedByHost,  // the host aborted the script: Commands::call() returned false
 };
 
 // The interface through which a script runs Redis commands (redis.call) and logs (redis.log).
-class Commands {
+class ScriptHost {
  public:
-  virtual ~Commands() = default;
+  virtual ~ScriptHost() = default;
   // Runs the command in `args` (name first), and appends its reply in `protocol`. Returns false if
   // the script must stop at once; the script's result is then discarded.
   [[nodiscard]] virtual bool call(std::span<const std::string_view> args, resp::Protocol protocol,
@@ -80,7 +80,7 @@ class Commands {
   }
   // Returns whether the user may run this command, for redis.acl_check_cmd(). Returns nullopt if
   // there is no such command.
-  [[nodiscard]] virtual std::optional<bool> may_call(
+  [[nodiscard]] virtual std::optional<bool> is_command_allowed(
       std::span<const std::string_view> /*args*/) const {
     return true;
   }
@@ -134,7 +134,7 @@ class TraversalCursors {
         cursors_, [&](const Cursor& cursor) { return cursor.table == table && cursor.key == key; });
   }
   // Remembers `key` as the last key that a traversal of `table` has returned.
-  void note(const void* table, std::uint64_t key) {
+  void set_last_returned_key(const void* table, std::uint64_t key) {
     const auto known =
         std::ranges::find_if(cursors_, [&](const Cursor& cursor) { return cursor.table == table; });
     Cursor& cursor =
@@ -169,8 +169,8 @@ class Runtime {
     return *static_cast<Runtime*>(self);
   }
 
-  // Resets the state for a new script, and counts its resource usage until end().
-  void begin(lua_State* lua, std::int64_t steps, std::uint32_t seed) {
+  // Resets the state for a new script, and counts its resource usage until end_script().
+  void begin_script(lua_State* lua, std::int64_t steps, std::uint32_t seed) {
     constexpr std::uint32_t kSeedMixer = 0x9e3779b9;
     protocol = resp::Protocol::kResp2;
     json = {};
@@ -179,29 +179,29 @@ class Runtime {
     sampling_random_.seed(seed * kSeedMixer + kSeedMixer);
     steps_left_ = steps;
     spent_steps_ = 0;
-    stop_reason_ = Stop::kNone;
-    counts_each_instruction_ = false;
+    stop_reason_ = StopReason::kNone;
+    is_metering_exact_ = false;
     has_large_string_ = false;
     peak_arena_bytes_ = arena.used_bytes();
     is_running_ = true;
-    thread_ = lua;
-    set_hook_interval(lua);
+    current_thread_ = lua;
+    schedule_metering_hook(lua);
   }
   // Marks the script as finished, so that resource usage is no longer counted.
-  void end() { is_running_ = false; }
-  // Returns whether a string longer than kLargeAllocationBytes was allocated since begin().
+  void end_script() { is_running_ = false; }
+  // Returns whether a string longer than kLargeAllocationBytes was allocated since begin_script().
   [[nodiscard]] bool has_large_string() const { return has_large_string_; }
   // Returns whether every Lua instruction is metered, instead of only a sample.
-  [[nodiscard]] bool counts_each_instruction() const { return counts_each_instruction_; }
+  [[nodiscard]] bool is_metering_exact() const { return is_metering_exact_; }
   // Deducts `steps` from the script's execution budget. Returns false if the budget is exceeded.
-  [[nodiscard]] bool spend(std::uint64_t steps) {
+  [[nodiscard]] bool spend_steps(std::uint64_t steps) {
     if (!is_running_) return true;
     spent_steps_ += steps;
     steps_left_ -= static_cast<std::int64_t>(std::min<std::uint64_t>(steps, 1ULL << 40));
     return steps_left_ >= 0;
   }
   [[nodiscard]] std::int64_t steps_left() const { return steps_left_; }
-  // Returns the script's cost since begin(), in steps (simple Lua instructions). The work inside
+  // Returns the script's cost since begin_script(), in steps (simple Lua instructions). The work inside
   // the Redis commands that the script called is not included.
   [[nodiscard]] std::uint64_t spent_steps() const { return spent_steps_; }
   // Synchronizes the script's execution budget with that of the commands it calls. Returns false if
@@ -213,27 +213,27 @@ class Runtime {
   // Returns the extra cost of accessing a Lua object when the heap is too large for the CPU cache.
   // Returns 0 for a small heap.
   [[nodiscard]] std::uint64_t cache_miss_steps() const {
-    constexpr std::size_t kCachedBytes = 4 << 20;
-    constexpr std::uint64_t kStepsOfMiss = 30;
-    return peak_arena_bytes_ > kCachedBytes ? kStepsOfMiss : 0;
+    constexpr std::size_t kCpuCacheBytes = 4 << 20;
+    constexpr std::uint64_t kStepsPerCacheMiss = 30;
+    return peak_arena_bytes_ > kCpuCacheBytes ? kStepsPerCacheMiss : 0;
   }
-  [[nodiscard]] Stop stop_reason() const { return stop_reason_; }
+  [[nodiscard]] StopReason stop_reason() const { return stop_reason_; }
   // Records why the script must stop, unless a reason was recorded before.
-  void set_stop_reason(Stop reason) {
-    if (stop_reason_ == Stop::kNone) stop_reason_ = reason;
+  void set_stop_reason(StopReason reason) {
+    if (stop_reason_ == StopReason::kNone) stop_reason_ = reason;
   }
   // Records which Lua thread (coroutine) runs now. Each thread keeps its own instruction count
   // while it is suspended.
   void set_current_thread(lua_State* thread) {
-    thread_ = thread;
+    current_thread_ = thread;
     const bool counts_each = lua_gethookcount(thread) == 1;
-    if (lua_gethook(thread) != hook || counts_each != counts_each_instruction_)
-      set_hook_interval(thread);
+    if (lua_gethook(thread) != hook || counts_each != is_metering_exact_)
+      schedule_metering_hook(thread);
   }
   // Sets the number of instructions after which Lua next calls the hook that meters `thread`.
-  void set_hook_interval(lua_State* thread) {
+  void schedule_metering_hook(lua_State* thread) {
     const auto drawn = static_cast<int>(sampling_random_.next() % kMaxHookInterval);
-    lua_sethook(thread, hook, LUA_MASKCOUNT, counts_each_instruction_ ? 1 : 2 + drawn);
+    lua_sethook(thread, hook, LUA_MASKCOUNT, is_metering_exact_ ? 1 : 2 + drawn);
   }
   // Returns whether the caller should measure the cost of its operation this time. The result is
   // true once in kCallsPerCostSample calls on average, as determined by the script's seed.
@@ -242,10 +242,10 @@ class Runtime {
   }
   // Meters every instruction from now on instead of a sample, because a single instruction on a
   // very large string or array can take long. May be called at any time, even during an allocation.
-  void count_each_instruction() {
-    if (counts_each_instruction_) return;
-    counts_each_instruction_ = true;
-    if (thread_ != nullptr) set_hook_interval(thread_);
+  void enable_exact_metering() {
+    if (is_metering_exact_) return;
+    is_metering_exact_ = true;
+    if (current_thread_ != nullptr) schedule_metering_hook(current_thread_);
   }
   static constexpr std::size_t kLargeAllocationBytes = 16 << 10;
 
@@ -253,31 +253,31 @@ class Runtime {
   static void* allocate(void* self, void* block, std::size_t old_size, std::size_t size) {
     Runtime& runtime = *static_cast<Runtime*>(self);
     if (size > old_size && runtime.is_running_) {
-      if (runtime.stop_reason_ != Stop::kNone) return nullptr;
-      if (!runtime.spend(runtime.steps_to_allocate(size))) {
-        runtime.set_stop_reason(Stop::kSteps);
+      if (runtime.stop_reason_ != StopReason::kNone) return nullptr;
+      if (!runtime.spend_steps(runtime.steps_to_allocate(size))) {
+        runtime.set_stop_reason(StopReason::kStepLimit);
         return nullptr;
       }
-      if (is_node_array(old_size, size) &&
-          !runtime.spend(runtime.steps_to_rehash(size / sizeof(vm::Node)))) {
-        runtime.set_stop_reason(Stop::kSteps);
+      if (is_hash_part_allocation(old_size, size) &&
+          !runtime.spend_steps(runtime.steps_to_rehash(size / sizeof(vm::HashNode)))) {
+        runtime.set_stop_reason(StopReason::kStepLimit);
         return nullptr;
       }
       if (is_large_allocation(old_size, size)) {
         // Only a new block can be a string, because Lua never resizes strings.
         runtime.has_large_string_ = runtime.has_large_string_ || old_size == 0;
-        runtime.count_each_instruction();
+        runtime.enable_exact_metering();
       }
     }
-    void* const resized = runtime.arena.resize(block, old_size, size);
-    if (resized == nullptr && size != 0) runtime.set_stop_reason(Stop::kMemory);
+    void* const resized = runtime.arena.reallocate(block, old_size, size);
+    if (resized == nullptr && size != 0) runtime.set_stop_reason(StopReason::kMemoryLimit);
     return resized;
   }
 
   Arena arena;
   // The cluster version whose rules the script follows.
   ClusterVersion version = ClusterVersion::kNewest;
-  Commands* commands = nullptr;  // runs redis.call(); null while a library is being loaded
+  ScriptHost* commands = nullptr;  // runs redis.call(); null while a library is being loaded
   // The list to which redis.register_function() adds; null unless a library is being loaded.
   std::vector<LibraryFunction>* registered_functions = nullptr;
   std::string script_sha1;
@@ -302,18 +302,18 @@ class Runtime {
   }
   // Returns whether an allocation looks like the hash part of a Lua table: a new block of 2^n hash
   // nodes. is_large_allocation() ignores such blocks, because no Lua instruction copies them.
-  [[nodiscard]] static bool is_node_array(std::size_t old_size, std::size_t size) {
-    constexpr std::size_t kNodeBytes = sizeof(vm::Node);
+  [[nodiscard]] static bool is_hash_part_allocation(std::size_t old_size, std::size_t size) {
+    constexpr std::size_t kNodeBytes = sizeof(vm::HashNode);
     return old_size == 0 && size % kNodeBytes == 0 && std::has_single_bit(size / kNodeBytes);
   }
   [[nodiscard]] static bool is_large_allocation(std::size_t old_size, std::size_t size) {
-    return size > kLargeAllocationBytes && !is_node_array(old_size, size);
+    return size > kLargeAllocationBytes && !is_hash_part_allocation(old_size, size);
   }
   // Returns the cost, in Lua instructions, of rehashing the table that is growing to `nodes` hash
   // slots. Small tables cost nothing.
   [[nodiscard]] std::uint64_t steps_to_rehash(std::size_t nodes) const {
     const vm::Table* const table =
-        nodes > vm::kMaxUnchargedChainLength ? vm::growing_table(thread_) : nullptr;
+        nodes > vm::kMaxUnchargedChainLength ? vm::table_being_rehashed(current_thread_) : nullptr;
     return table != nullptr ? vm::steps_to_rehash(*table, nodes) : 0;
   }
 
@@ -321,62 +321,62 @@ class Runtime {
   std::int64_t steps_left_ = 0;
   // The script's own work so far, in steps (simple Lua instructions).
   std::uint64_t spent_steps_ = 0;
-  Stop stop_reason_ = Stop::kNone;
+  StopReason stop_reason_ = StopReason::kNone;
   // The Lua thread (main thread or coroutine) that is running.
-  lua_State* thread_ = nullptr;
+  lua_State* current_thread_ = nullptr;
   // Whether Lua's count hook runs for every instruction, instead of at random intervals.
-  bool counts_each_instruction_ = false;
+  bool is_metering_exact_ = false;
   // The random generator that picks the instructions and calls whose cost is measured.
   Random sampling_random_;
   bool has_large_string_ = false;
-  std::size_t peak_arena_bytes_ = 0;  // peak usage of the arena since begin()
+  std::size_t peak_arena_bytes_ = 0;  // peak usage of the arena since begin_script()
 };
 
 // Aborts the running script for `reason`, by raising an error that the script can't catch.
-[[noreturn]] inline void stop(lua_State* lua, Stop reason) {
+[[noreturn]] inline void stop_script(lua_State* lua, StopReason reason) {
   Runtime::of(lua).set_stop_reason(reason);
   (void)lua_newuserdata(lua, 1);  // allocations now fail, so this raises a Lua error
   std::abort();
 }
 
-// Aborts the script again if stop() has been called. Every function that catches Lua errors must
+// Aborts the script again if stop_script() has been called. Every function that catches Lua errors must
 // call this function, so that a script can't escape its limits.
 inline void rethrow_if_stopped(lua_State* lua) {
-  const Stop reason = Runtime::of(lua).stop_reason();
-  if (reason != Stop::kNone) stop(lua, reason);
+  const StopReason reason = Runtime::of(lua).stop_reason();
+  if (reason != StopReason::kNone) stop_script(lua, reason);
 }
 
 // Deducts `steps` from the script's budget, and stops the script if the budget is exceeded.
-inline void charge(lua_State* lua, std::uint64_t steps) {
-  if (!Runtime::of(lua).spend(steps)) stop(lua, Stop::kSteps);
+inline void charge_steps(lua_State* lua, std::uint64_t steps) {
+  if (!Runtime::of(lua).spend_steps(steps)) stop_script(lua, StopReason::kStepLimit);
 }
 
-// Aborts the script again if stop() has been called. Otherwise, charges the script for a caught Lua
+// Aborts the script again if stop_script() has been called. Otherwise, charges the script for a caught Lua
 // error if `has_caught` is set. A Lua error is a C++ exception, so it takes a few microseconds.
-inline void rethrow_stop_or_charge_error(lua_State* lua, bool has_caught) {
+inline void finish_protected_call(lua_State* lua, bool has_caught) {
   constexpr std::uint64_t kStepsPerError = 1000;
   rethrow_if_stopped(lua);
-  if (has_caught) charge(lua, kStepsPerError);
+  if (has_caught) charge_steps(lua, kStepsPerError);
 }
 
 // Returns the cost of searching a hash chain of `count` keys. Short chains are free.
-[[nodiscard]] inline std::uint64_t steps_of_collisions(std::size_t count) {
+[[nodiscard]] inline std::uint64_t hash_collision_steps(std::size_t count) {
   return count <= vm::kMaxUnchargedChainLength ? 0 : count;
 }
 
 // Returns the cost of comparing a new string with the interned strings in its hash bucket.
-[[nodiscard]] inline std::uint64_t steps_of_string_collisions(lua_State* lua,
-                                                              const vm::Value& text) {
+[[nodiscard]] inline std::uint64_t string_collision_steps(lua_State* lua, const vm::Value& text) {
   constexpr std::size_t kMaxUnchargedCollisions = 4;
   const std::size_t count = vm::string_chain_length(lua, text);
   const std::uint64_t each =
-      2 + Runtime::of(lua).cache_miss_steps() + vm::text_size(text) / kBytesPerStep;
+      2 + Runtime::of(lua).cache_miss_steps() + vm::string_length(text) / kBytesPerStep;
   return count <= kMaxUnchargedCollisions ? 0 : count * each;
 }
 
 // Returns the cost of `a < b` for strings. Each zero byte costs extra, because Lua splits the
 // strings at zero bytes and compares the segments one by one.
-[[nodiscard]] inline std::uint64_t steps_to_compare(std::string_view a, std::string_view b) {
+[[nodiscard]] inline std::uint64_t steps_to_compare_strings(std::string_view a,
+                                                            std::string_view b) {
   constexpr std::uint64_t kStepsPerSegment = 10;
   const std::string_view shorter = a.size() < b.size() ? a : b;
   const auto parts = static_cast<std::uint64_t>(std::ranges::count(shorter, '\0'));
@@ -384,13 +384,13 @@ inline void rethrow_stop_or_charge_error(lua_State* lua, bool has_caught) {
 }
 
 // The cost of `a ^ b`.
-inline constexpr std::uint64_t kStepsOfPower = 400;
+inline constexpr std::uint64_t kStepsPerExponentiation = 400;
 
 // ---- Arguments and results of library functions -------------------------------------------------
 
 // Raises a Lua error with a formatted message.
 template <class... Values>
-[[noreturn]] void raise(lua_State* lua, const char* format, Values... values) {
+[[noreturn]] void raise_error(lua_State* lua, const char* format, Values... values) {
   (void)luaL_error(lua, format, values...);
   std::abort();
 }
@@ -402,8 +402,8 @@ template <class... Values>
 
 // Truncates `number` to an integer. If it is out of range, returns INT64_MIN on every machine.
 [[nodiscard]] inline std::int64_t to_integer(double number) {
-  constexpr double kLimit = 9223372036854775808.0;  // 2^63
-  const bool fits = number >= -kLimit && number < kLimit;
+  constexpr double kTwoToThe63 = 9223372036854775808.0;  // 2^63
+  const bool fits = number >= -kTwoToThe63 && number < kTwoToThe63;
   return fits ? static_cast<std::int64_t>(number) : std::numeric_limits<std::int64_t>::min();
 }
 
@@ -426,7 +426,7 @@ template <class... Values>
 // before Lua converts the value.
 inline void prepare_string_conversion(lua_State* lua, int index) {
   if (lua_type(lua, index) != LUA_TNUMBER) return;
-  charge(lua, kStepsToFormatNumber);
+  charge_steps(lua, kStepsToFormatNumber);
   const double number = lua_tonumber(lua, index);
   if (!std::isnan(number)) return;
   const int position = index < 0 && index > LUA_REGISTRYINDEX ? lua_gettop(lua) + 1 + index : index;
@@ -435,16 +435,16 @@ inline void prepare_string_conversion(lua_State* lua, int index) {
   lua_replace(lua, position);
 }
 
-// Returns the argument at `index` as a string; a number is converted. As with text_at(), the view
+// Returns the argument at `index` as a string; a number is converted. As with string_at(), the view
 // is valid while the value is on the stack.
-[[nodiscard]] inline std::string_view text_argument(lua_State* lua, int index) {
+[[nodiscard]] inline std::string_view string_argument(lua_State* lua, int index) {
   prepare_string_conversion(lua, index);
   std::size_t size = 0;
   const char* const text = luaL_checklstring(lua, index, &size);
   return {text, size};
 }
 // Returns the string at `index` of the Lua stack. A number is converted to a string.
-[[nodiscard]] inline std::string_view text_at(lua_State* lua, int index) {
+[[nodiscard]] inline std::string_view string_at(lua_State* lua, int index) {
   prepare_string_conversion(lua, index);
   std::size_t size = 0;
   const char* const text = lua_tolstring(lua, index, &size);
@@ -453,10 +453,10 @@ inline void prepare_string_conversion(lua_State* lua, int index) {
 
 // Formats `number` like "%g" with `digits` significant digits. NaN is always "-nan", because its
 // real sign differs between machines.
-[[nodiscard]] inline std::string number_text(lua_State* lua, double number, int digits = 14) {
+[[nodiscard]] inline std::string format_lua_number(lua_State* lua, double number, int digits = 14) {
   // The cost of formatting one number, which counts towards the script's work limit.
   constexpr std::uint64_t kSteps = 40;
-  charge(lua, kSteps);
+  charge_steps(lua, kSteps);
   if (std::isnan(number)) return "-nan";
   std::array<char, 40> text{};
   const auto written =
@@ -464,15 +464,15 @@ inline void prepare_string_conversion(lua_State* lua, int index) {
   return {text.data(), written.ptr};
 }
 
-inline void push_text(lua_State* lua, std::string_view text) {
-  if (text.size() > Runtime::kLargeAllocationBytes) Runtime::of(lua).count_each_instruction();
+inline void push_string(lua_State* lua, std::string_view text) {
+  if (text.size() > Runtime::kLargeAllocationBytes) Runtime::of(lua).enable_exact_metering();
   lua_pushlstring(lua, text.data(), text.size());
   if (Runtime::of(lua).should_sample_cost()) {
     constexpr std::uint64_t kStepsPerLookup = 6;
     const std::uint64_t steps = kStepsPerLookup + Runtime::of(lua).cache_miss_steps() +
                                 text.size() / kBytesPerStep +
-                                steps_of_string_collisions(lua, vm::value_at(lua, -1));
-    charge(lua, Runtime::kCallsPerCostSample * steps);
+                                string_collision_steps(lua, vm::value_at(lua, -1));
+    charge_steps(lua, Runtime::kCallsPerCostSample * steps);
   }
 }
 
@@ -481,7 +481,7 @@ inline void push_text(lua_State* lua, std::string_view text) {
 class StringBuilder {
  public:
   explicit StringBuilder(lua_State* lua) : lua_(lua) {}
-  ~StringBuilder() { runtime_.arena.release_held(held_bytes_); }
+  ~StringBuilder() { runtime_.arena.release_external_bytes(charged_bytes_); }
   StringBuilder(const StringBuilder&) = delete;
   StringBuilder& operator=(const StringBuilder&) = delete;
   void append(std::string_view text) {
@@ -495,8 +495,8 @@ class StringBuilder {
   void append(char c) { append(std::string_view(&c, 1)); }
   [[nodiscard]] std::string& bytes() { return bytes_; }
   // Pushes the built string onto the Lua stack. Returns 1, the number of values pushed.
-  int push() {
-    push_text(lua_, bytes_);
+  int push_result() {
+    push_string(lua_, bytes_);
     return 1;
   }
 
@@ -505,10 +505,12 @@ class StringBuilder {
   // exceeds either limit.
   void charge_bytes(std::size_t size) {
     constexpr std::size_t kNewBytesPerStep = 8;  // bytes per step of cost, page faults included
-    if (size > kMaxTextBytes - bytes_.size() || !runtime_.arena.hold(size))
-      stop(lua_, Stop::kMemory);
-    held_bytes_ += size;
-    if (!runtime_.spend(4 + size / kNewBytesPerStep)) stop(lua_, Stop::kSteps);
+    if (size > kMaxLuaStringBytes - bytes_.size() ||
+        !runtime_.arena.try_charge_external_bytes(size))
+      stop_script(lua_, StopReason::kMemoryLimit);
+    charged_bytes_ += size;
+    if (!runtime_.spend_steps(4 + size / kNewBytesPerStep))
+      stop_script(lua_, StopReason::kStepLimit);
   }
 
   lua_State* lua_;
@@ -516,7 +518,7 @@ class StringBuilder {
   // The string built so far.
   std::string bytes_;
   // The bytes that this builder has charged to the script's memory limit.
-  std::size_t held_bytes_ = 0;
+  std::size_t charged_bytes_ = 0;
 };
 
 // ---- Tables -------------------------------------------------------------------------------------
@@ -524,11 +526,11 @@ class StringBuilder {
 // The functions below charge the script for the time that Lua spends on empty slots and hash
 // collisions. `index` is the position of the table on the Lua stack.
 
-// Charges for scanning all slots of the table, and pushes nil as the initial key for next_key().
+// Charges for scanning all slots of the table, and pushes nil as the initial key for next_table_entry().
 inline void begin_traversal(lua_State* lua, int index) {
   constexpr std::size_t kSlotsPerStep = 8;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
-  charge(lua, vm::capacity_of(table) / kSlotsPerStep);
+  charge_steps(lua, vm::capacity_of(table) / kSlotsPerStep);
   lua_pushnil(lua);
 }
 
@@ -540,13 +542,13 @@ inline void charge_lookup(lua_State* lua, int index, int key_index) {
   const std::size_t count = vm::key_chain_length(table, vm::value_at(lua, -1));
   lua_pop(lua, 1);
   constexpr std::uint64_t kStepsPerLookup = 8;
-  charge(lua,
-         Runtime::kCallsPerCostSample *
-             (kStepsPerLookup + Runtime::of(lua).cache_miss_steps() + steps_of_collisions(count)));
+  charge_steps(
+      lua, Runtime::kCallsPerCostSample * (kStepsPerLookup + Runtime::of(lua).cache_miss_steps() +
+                                           hash_collision_steps(count)));
 }
 
 // Calls lua_next(), and charges for the lookup.
-[[nodiscard]] inline bool next_key(lua_State* lua, int index) {
+[[nodiscard]] inline bool next_table_entry(lua_State* lua, int index) {
   charge_lookup(lua, index, -1);
   return lua_next(lua, index) != 0;
 }
@@ -566,25 +568,25 @@ inline void charge_item_lookups(lua_State* lua, int index, std::int64_t first, s
   for (std::int64_t i = first; i <= last; ++i) {
     vm::LookupCostCounter lookups(lua);
     (void)lookups.has_item(table, i);
-    charge(lua, 1 + times * lookups.steps());
+    charge_steps(lua, 1 + times * lookups.steps());
   }
 }
 
 // Returns the length (`#`) of the table at `index`, and charges the script for computing it.
-[[nodiscard]] inline int list_size(lua_State* lua, int index) {
+[[nodiscard]] inline int table_length(lua_State* lua, int index) {
   vm::LookupCostCounter lookups(lua);
-  lookups.find_end(*static_cast<const vm::Table*>(lua_topointer(lua, index)));
-  charge(lua, lookups.steps());
+  lookups.add_length_operator_cost(*static_cast<const vm::Table*>(lua_topointer(lua, index)));
+  charge_steps(lua, lookups.steps());
   return static_cast<int>(lua_objlen(lua, index));
 }
 
 // A C function, and the name by which Lua scripts call it.
-struct Function {
+struct NamedFunction {
   const char* name;
   lua_CFunction function;
 };
 // Adds functions to the table at the top of the stack.
-inline void add_functions(lua_State* lua, std::initializer_list<Function> functions) {
+inline void add_functions(lua_State* lua, std::initializer_list<NamedFunction> functions) {
   for (const auto& [name, function] : functions) {
     lua_pushcfunction(lua, function);
     lua_setfield(lua, -2, name);

@@ -37,8 +37,10 @@ namespace string_library {
 
 // ---- Simple functions ---------------------------------------------------------------------------
 
-[[nodiscard]] inline std::string_view substring(lua_State* lua, std::string_view text,
-                                                std::int64_t first, std::int64_t last) {
+[[nodiscard]] inline std::string_view substring_from_arguments(lua_State* lua,
+                                                               std::string_view text,
+                                                               std::int64_t first,
+                                                               std::int64_t last) {
   first =
       std::max<std::int64_t>(1, absolute_position(integer_argument(lua, 2, first), text.size()));
   last = std::min(static_cast<std::int64_t>(text.size()),
@@ -51,65 +53,67 @@ namespace string_library {
 // Implements string.sub().
 inline int sub(lua_State* lua) {
   luaL_checknumber(lua, 2);
-  push_text(lua, substring(lua, text_argument(lua, 1), 1, -1));
+  push_string(lua, substring_from_arguments(lua, string_argument(lua, 1), 1, -1));
   return 1;
 }
 
 inline int byte(lua_State* lua) {
-  const std::string_view text = text_argument(lua, 1);
+  const std::string_view text = string_argument(lua, 1);
   const std::int64_t first = integer_argument(lua, 2, 1);
-  const std::string_view bytes = substring(lua, text, 1, absolute_position(first, text.size()));
+  const std::string_view bytes =
+      substring_from_arguments(lua, text, 1, absolute_position(first, text.size()));
   const auto count = static_cast<int>(bytes.size());
-  charge(lua, bytes.size());
+  charge_steps(lua, bytes.size());
   luaL_checkstack(lua, count, "string slice too long");
   for (const char c : bytes) lua_pushinteger(lua, static_cast<unsigned char>(c));
   return count;
 }
 
 // Implements string.char().
-inline int from_bytes(lua_State* lua) {
+inline int string_from_char_codes(lua_State* lua) {
   StringBuilder text(lua);
   for (int i = 1; i <= lua_gettop(lua); ++i) {
     const std::int64_t code = integer_argument(lua, i);
     luaL_argcheck(lua, code >= 0 && code <= 255, i, "invalid value");
     text.append(static_cast<char>(code));
   }
-  return text.push();
+  return text.push_result();
 }
 
 inline int length(lua_State* lua) {
-  lua_pushnumber(lua, static_cast<double>(text_argument(lua, 1).size()));
+  lua_pushnumber(lua, static_cast<double>(string_argument(lua, 1).size()));
   return 1;
 }
 
 // Copies the first Lua argument, a string, applies `change` to the copy, and pushes the result.
 template <class Change>
-int push_transformed(lua_State* lua, Change change) {
+int push_transformed_string(lua_State* lua, Change change) {
   StringBuilder text(lua);
-  text.append(text_argument(lua, 1));
-  charge(lua, text.bytes().size() / kCharactersPerStep);
+  text.append(string_argument(lua, 1));
+  charge_steps(lua, text.bytes().size() / kCharactersPerStep);
   change(text.bytes());
-  return text.push();
+  return text.push_result();
 }
 
 inline int lower(lua_State* lua) {
-  return push_transformed(lua, [](std::string& text) {
+  return push_transformed_string(lua, [](std::string& text) {
     for (char& c : text) c = to_lower(c);
   });
 }
 
 inline int upper(lua_State* lua) {
-  return push_transformed(lua, [](std::string& text) {
+  return push_transformed_string(lua, [](std::string& text) {
     for (char& c : text) c = static_cast<char>(c >= 'a' && c <= 'z' ? c - 'a' + 'A' : c);
   });
 }
 
 inline int reverse(lua_State* lua) {
-  return push_transformed(lua, [](std::string& text) { std::reverse(text.begin(), text.end()); });
+  return push_transformed_string(lua,
+                                 [](std::string& text) { std::reverse(text.begin(), text.end()); });
 }
 
 inline int repeat(lua_State* lua) {
-  const std::string_view piece = text_argument(lua, 1);
+  const std::string_view piece = string_argument(lua, 1);
   const std::int64_t times = integer_argument(lua, 2);
   StringBuilder text(lua);
   if (piece.size() == 1 && times > 0) {
@@ -117,15 +121,15 @@ inline int repeat(lua_State* lua) {
   } else if (!piece.empty()) {
     for (std::int64_t i = 0; i < times; ++i) text.append(piece);
   }
-  return text.push();
+  return text.push_result();
 }
 
 // ---- Patterns -----------------------------------------------------------------------------------
 
 // Returns the offset of the substring `wanted` in `text`, or npos. Takes linear time.
-[[nodiscard]] inline std::size_t find_plain(lua_State* lua, std::string_view text,
-                                            std::string_view wanted) {
-  charge(lua, (text.size() + wanted.size()) / 8);
+[[nodiscard]] inline std::size_t find_substring(lua_State* lua, std::string_view text,
+                                                std::string_view wanted) {
+  charge_steps(lua, (text.size() + wanted.size()) / 8);
   if (wanted.empty()) return 0;
   const void* const found = memmem(text.data(), text.size(), wanted.data(), wanted.size());
   if (found == nullptr) return text.npos;
@@ -133,14 +137,14 @@ inline int repeat(lua_State* lua) {
 }
 
 // Returns whether `pattern` has no special characters, so that a substring search suffices.
-[[nodiscard]] inline bool is_plain(std::string_view pattern) {
+[[nodiscard]] inline bool is_literal_pattern(std::string_view pattern) {
   return std::strpbrk(pattern.data(), "^$*+?.([%-") == nullptr;  // Lua strings end with '\0'
 }
 
 // Implements string.find() if `wants_positions` is true, and otherwise string.match().
-inline int search(lua_State* lua, bool wants_positions) {
-  const std::string_view text = text_argument(lua, 1);
-  std::string_view pattern = text_argument(lua, 2);
+inline int find_or_match(lua_State* lua, bool wants_positions) {
+  const std::string_view text = string_argument(lua, 1);
+  std::string_view pattern = string_argument(lua, 2);
   const std::int64_t start = absolute_position(integer_argument(lua, 3, 1), text.size()) - 1;
   std::size_t from =
       std::min(static_cast<std::size_t>(std::max<std::int64_t>(start, 0)), text.size());
@@ -148,8 +152,8 @@ inline int search(lua_State* lua, bool wants_positions) {
     lua_pushnumber(lua, static_cast<double>(begin + 1));
     lua_pushnumber(lua, static_cast<double>(end));
   };
-  if (wants_positions && (lua_toboolean(lua, 4) != 0 || is_plain(pattern))) {
-    const std::size_t found = find_plain(lua, text.substr(from), pattern);
+  if (wants_positions && (lua_toboolean(lua, 4) != 0 || is_literal_pattern(pattern))) {
+    const std::size_t found = find_substring(lua, text.substr(from), pattern);
     if (found != text.npos) {
       push_range(from + found, from + found + pattern.size());
       return 2;
@@ -172,13 +176,13 @@ inline int search(lua_State* lua, bool wants_positions) {
   return 1;
 }
 
-inline int find(lua_State* lua) { return search(lua, true); }
-inline int match(lua_State* lua) { return search(lua, false); }
+inline int find(lua_State* lua) { return find_or_match(lua, true); }
+inline int match(lua_State* lua) { return find_or_match(lua, false); }
 
 // Implements the iterator of string.gmatch(). Upvalues: the subject, the pattern, the next offset.
-inline int next_match(lua_State* lua) {
-  const std::string_view text = text_at(lua, lua_upvalueindex(1));
-  Matcher matcher(lua, text, text_at(lua, lua_upvalueindex(2)));
+inline int gmatch_next(lua_State* lua) {
+  const std::string_view text = string_at(lua, lua_upvalueindex(1));
+  Matcher matcher(lua, text, string_at(lua, lua_upvalueindex(2)));
   const double continues_at = lua_tonumber(lua, lua_upvalueindex(3));
   for (auto from = static_cast<std::size_t>(continues_at); from <= text.size(); ++from) {
     const std::size_t end = matcher.match(from);
@@ -191,12 +195,12 @@ inline int next_match(lua_State* lua) {
 }
 
 // Implements string.gmatch().
-inline int all_matches(lua_State* lua) {
-  (void)text_argument(lua, 1);
-  (void)text_argument(lua, 2);
+inline int gmatch(lua_State* lua) {
+  (void)string_argument(lua, 1);
+  (void)string_argument(lua, 2);
   lua_settop(lua, 2);
   lua_pushnumber(lua, 0);
-  lua_pushcclosure(lua, &next_match, 3);
+  lua_pushcclosure(lua, &gmatch_next, 3);
   return 1;
 }
 
@@ -210,8 +214,8 @@ struct Match {
 
 // Appends the replacement string of gsub(). In it, "%1" stands for a capture, "%0" for the match,
 // and "%" before any other character for that character.
-inline void append_replacement(lua_State* lua, const Match& match, StringBuilder& out) {
-  const std::string_view replacement = text_at(lua, 3);
+inline void expand_replacement_string(lua_State* lua, const Match& match, StringBuilder& out) {
+  const std::string_view replacement = string_at(lua, 3);
   for (std::size_t i = 0; i < replacement.size(); ++i) {
     if (replacement[i] != '%') {
       const std::size_t end = std::min(replacement.find('%', i), replacement.size());
@@ -226,7 +230,7 @@ inline void append_replacement(lua_State* lua, const Match& match, StringBuilder
       out.append(match.text.substr(match.from, match.end - match.from));
     } else {
       match.matcher.push_capture(static_cast<std::size_t>(c - '1'), match.from, match.end);
-      out.append(text_at(lua, -1));
+      out.append(string_at(lua, -1));
       lua_pop(lua, 1);
     }
   }
@@ -234,9 +238,9 @@ inline void append_replacement(lua_State* lua, const Match& match, StringBuilder
 
 // Appends the replacement for one match of string.gsub(). The third Lua argument supplies it, and
 // may be a string, number, function or table.
-inline void append_value(lua_State* lua, const Match& match, StringBuilder& out) {
+inline void append_gsub_replacement(lua_State* lua, const Match& match, StringBuilder& out) {
   const int type = lua_type(lua, 3);
-  if (type == LUA_TSTRING || type == LUA_TNUMBER) return append_replacement(lua, match, out);
+  if (type == LUA_TSTRING || type == LUA_TNUMBER) return expand_replacement_string(lua, match, out);
   if (type == LUA_TFUNCTION) {
     lua_pushvalue(lua, 3);
     lua_call(lua, match.matcher.push_captures(match.from, match.end), 1);
@@ -248,17 +252,17 @@ inline void append_value(lua_State* lua, const Match& match, StringBuilder& out)
   if (lua_toboolean(lua, -1) == 0) {
     out.append(match.text.substr(match.from, match.end - match.from));
   } else if (lua_isstring(lua, -1) != 0) {
-    out.append(text_at(lua, -1));
+    out.append(string_at(lua, -1));
   } else {
-    raise(lua, "invalid replacement value (a %s)", luaL_typename(lua, -1));
+    raise_error(lua, "invalid replacement value (a %s)", luaL_typename(lua, -1));
   }
   lua_pop(lua, 1);
 }
 
 // Implements string.gsub().
-inline int replace(lua_State* lua) {
-  const std::string_view text = text_argument(lua, 1);
-  std::string_view pattern = text_argument(lua, 2);
+inline int gsub(lua_State* lua) {
+  const std::string_view text = string_argument(lua, 1);
+  std::string_view pattern = string_argument(lua, 2);
   const int type = lua_type(lua, 3);
   luaL_argcheck(
       lua,
@@ -276,7 +280,7 @@ inline int replace(lua_State* lua) {
     const std::size_t end = matcher.match(from);
     if (end != Matcher::kNoMatch) {
       ++count;
-      append_value(lua, {matcher, text, from, end}, out);
+      append_gsub_replacement(lua, {matcher, text, from, end}, out);
     }
     if (end != Matcher::kNoMatch && end > from) {
       from = end;
@@ -288,7 +292,7 @@ inline int replace(lua_State* lua) {
     if (is_anchored) break;
   }
   out.append(text.substr(from));
-  out.push();
+  out.push_result();
   lua_pushnumber(lua, static_cast<double>(count));
   return 2;
 }
@@ -296,35 +300,35 @@ inline int replace(lua_State* lua) {
 // ---- string.format() ----------------------------------------------------------------------------
 
 // One conversion specification of string.format(), such as "%-5.2f".
-struct Conversion {
+struct FormatSpecifier {
   std::array<char, 24> format{};  // printf() format, including the length modifier
   // The conversion character: 'f' for "%.2f".
   char type = '\0';
   bool has_precision = false;
-  unsigned digits = 0;  // the precision: 2 for "%.2f"
+  unsigned precision = 0;  // the precision: 2 for "%.2f"
 };
 
 [[nodiscard]] inline bool is_digit(char c) { return c >= '0' && c <= '9'; }
 
 // Parses the conversion that follows a "%", and advances `rest` past it.
-inline Conversion parse_conversion(lua_State* lua, std::string_view& rest) {
+inline FormatSpecifier parse_format_specifier(lua_State* lua, std::string_view& rest) {
   constexpr std::string_view kFlags = "-+ #0";
   const auto at = [&](std::size_t i) { return i < rest.size() ? rest[i] : '\0'; };
   std::size_t end =
       std::min(rest.substr(0, kFlags.size() + 1).find_first_not_of(kFlags), rest.size());
-  if (end > kFlags.size()) raise(lua, "invalid format (repeated flags)");
+  if (end > kFlags.size()) raise_error(lua, "invalid format (repeated flags)");
   const auto skip_number = [&] {
     for (int digits = 0; digits < 2 && is_digit(at(end)); ++digits) ++end;
   };
-  Conversion conversion;
+  FormatSpecifier conversion;
   skip_number();
   if (at(end) == '.') {
     conversion.has_precision = true;
     const std::size_t first = ++end;
     skip_number();
-    (void)std::from_chars(rest.data() + first, rest.data() + end, conversion.digits);
+    (void)std::from_chars(rest.data() + first, rest.data() + end, conversion.precision);
   }
-  if (is_digit(at(end))) raise(lua, "invalid format (width or precision too long)");
+  if (is_digit(at(end))) raise_error(lua, "invalid format (width or precision too long)");
   conversion.type = at(end);
   const bool is_integer = std::string_view("diouxX").find(conversion.type) != rest.npos;
   std::string format = "%" + std::string(rest.substr(0, end));
@@ -353,47 +357,48 @@ inline void append_quoted(std::string_view text, StringBuilder& out) {
 
 // Appends `value` as snprintf() formats it. The output ends at the first '\0', as in Lua 5.1.
 template <class Value>
-void append_printed(const Conversion& conversion, Value value, StringBuilder& out) {
+void append_with_snprintf(const FormatSpecifier& conversion, Value value, StringBuilder& out) {
   std::array<char, 512> printed{};  // "%99.99f" of the largest number has 409 characters
   (void)std::snprintf(printed.data(), printed.size(), conversion.format.data(), value);
   out.append(std::string_view(printed.data()));
 }
 
 // Formats the Lua argument at `index` for one specifier of string.format(), such as "%d".
-inline void append_conversion(lua_State* lua, const Conversion& conversion, int index,
-                              StringBuilder& out) {
+inline void append_formatted_argument(lua_State* lua, const FormatSpecifier& conversion, int index,
+                                      StringBuilder& out) {
   // "%s" without a precision copies a string of at least this size unchanged, bypassing printf().
   constexpr std::size_t kMinVerbatimBytes = 100;
   luaL_argcheck(lua, index <= lua_gettop(lua), index, "no value");
   const char type = conversion.type;
   const auto is_one_of = [&](std::string_view types) { return types.find(type) != types.npos; };
   if (type == 'c') {
-    append_printed(conversion, static_cast<int>(integer_argument(lua, index)), out);
+    append_with_snprintf(conversion, static_cast<int>(integer_argument(lua, index)), out);
   } else if (is_one_of("di")) {
-    append_printed<long long>(conversion, integer_argument(lua, index), out);
+    append_with_snprintf<long long>(conversion, integer_argument(lua, index), out);
   } else if (is_one_of("ouxX")) {
-    append_printed<unsigned long long>(conversion, to_unsigned(luaL_checknumber(lua, index)), out);
+    append_with_snprintf<unsigned long long>(conversion, to_unsigned(luaL_checknumber(lua, index)),
+                                             out);
   } else if (is_one_of("eEfgG")) {
     const double number = luaL_checknumber(lua, index);
     // snprintf() computes every decimal digit, so its cost grows with the exponent.
     constexpr std::uint64_t kStepsPerDigit = 6;
     const int exponent = std::isnormal(number) ? std::ilogb(number) : 1000;
-    charge(lua,
-           kStepsToFormatNumber + kStepsPerDigit * (conversion.digits + std::abs(exponent) / 3));
-    append_printed(conversion, with_canonical_nan(number), out);
+    charge_steps(lua, kStepsToFormatNumber +
+                          kStepsPerDigit * (conversion.precision + std::abs(exponent) / 3));
+    append_with_snprintf(conversion, with_canonical_nan(number), out);
   } else if (type == 'q') {
-    append_quoted(text_argument(lua, index), out);
+    append_quoted(string_argument(lua, index), out);
   } else if (type == 's') {
-    const std::string_view text = text_argument(lua, index);
+    const std::string_view text = string_argument(lua, index);
     const bool is_verbatim = !conversion.has_precision && text.size() >= kMinVerbatimBytes;
-    is_verbatim ? out.append(text) : append_printed(conversion, text.data(), out);
+    is_verbatim ? out.append(text) : append_with_snprintf(conversion, text.data(), out);
   } else {
-    raise(lua, "invalid option '%%%c' to 'format'", type);
+    raise_error(lua, "invalid option '%%%c' to 'format'", type);
   }
 }
 
 inline int format(lua_State* lua) {
-  std::string_view rest = text_argument(lua, 1);
+  std::string_view rest = string_argument(lua, 1);
   StringBuilder out(lua);
   int index = 1;
   while (!rest.empty()) {
@@ -402,15 +407,15 @@ inline int format(lua_State* lua) {
     rest.remove_prefix(plain);
     if (rest.empty()) break;
     rest.remove_prefix(1);
-    charge(lua, 100);
+    charge_steps(lua, 100);
     if (rest.starts_with('%')) {
       out.append('%');
       rest.remove_prefix(1);
     } else {
-      append_conversion(lua, parse_conversion(lua, rest), ++index, out);
+      append_formatted_argument(lua, parse_format_specifier(lua, rest), ++index, out);
     }
   }
-  return out.push();
+  return out.push_result();
 }
 
 }  // namespace string_library
@@ -420,12 +425,12 @@ inline void open_string_library(lua_State* lua) {
   namespace lib = string_library;
   lua_newtable(lua);
   add_functions(lua, {{"byte", &lib::byte},
-                      {"char", &lib::from_bytes},
+                      {"char", &lib::string_from_char_codes},
                       {"find", &lib::find},
                       {"format", &lib::format},
-                      {"gfind", &lib::all_matches},
-                      {"gmatch", &lib::all_matches},
-                      {"gsub", &lib::replace},
+                      {"gfind", &lib::gmatch},
+                      {"gmatch", &lib::gmatch},
+                      {"gsub", &lib::gsub},
                       {"len", &lib::length},
                       {"lower", &lib::lower},
                       {"match", &lib::match},

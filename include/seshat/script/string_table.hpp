@@ -39,10 +39,10 @@ inline vm::UserData* new_user_data(
     const vm::Table* environment) asm("_Z13luaS_newudataP9lua_StatemP5Table");
 
 // The two "white" mark bits. Lua's garbage collector uses them in turn for unreached objects.
-inline constexpr std::uint8_t kWhiteBits = 3;
+inline constexpr std::uint8_t kGcWhiteBits = 3;
 
 // Returns Lua's internal global_State, which contains the string table.
-[[nodiscard]] inline vm::Global& global_of(lua_State* lua) {
+[[nodiscard]] inline vm::GlobalState& global_state_of(lua_State* lua) {
   return *reinterpret_cast<vm::Thread*>(lua)->global;
 }
 
@@ -59,7 +59,7 @@ inline constexpr std::uint8_t kWhiteBits = 3;
 }
 
 // Returns the head of the bucket for `hash` in Lua's table of interned strings.
-[[nodiscard]] inline vm::String*& chain_of(vm::Global& global, std::uint32_t hash) {
+[[nodiscard]] inline vm::String*& bucket_head(vm::GlobalState& global, std::uint32_t hash) {
   return global.strings[hash & static_cast<std::uint32_t>(global.string_buckets - 1)];
 }
 
@@ -67,18 +67,18 @@ inline constexpr std::uint8_t kWhiteBits = 3;
 template <class Object>
 [[nodiscard]] Object& new_object(lua_State* lua, std::uint8_t type, std::size_t size,
                                  std::size_t padding) {
-  constexpr std::size_t kTooLarge = std::numeric_limits<std::size_t>::max() / 2;
-  auto& object = *new (
-      reallocate(lua, nullptr, 0, sizeof(Object) + std::min(size, kTooLarge) + padding)) Object{};
+  constexpr std::size_t kMaxAllocationBytes = std::numeric_limits<std::size_t>::max() / 2;
+  auto& object = *new (reallocate(
+      lua, nullptr, 0, sizeof(Object) + std::min(size, kMaxAllocationBytes) + padding)) Object{};
   object.type = type;
-  object.marked = global_of(lua).current_white & kWhiteBits;
+  object.marked = global_state_of(lua).current_white & kGcWhiteBits;
   object.size = size;
   return object;
 }
 
 [[gnu::used]] inline void resize(lua_State* lua, int buckets) {
   constexpr std::uint8_t kSweepStringsPhase = 2;
-  vm::Global& global = global_of(lua);
+  vm::GlobalState& global = global_state_of(lua);
   if (global.collector_state == kSweepStringsPhase) return;
   const std::span old(global.strings, static_cast<std::size_t>(global.string_buckets));
   global.strings = static_cast<vm::String**>(
@@ -88,34 +88,34 @@ template <class Object>
   for (vm::String* chain : old) {
     while (chain != nullptr) {
       vm::String* const text = std::exchange(chain, chain->next);
-      text->next = std::exchange(chain_of(global, text->hash), text);
+      text->next = std::exchange(bucket_head(global, text->hash), text);
     }
   }
   (void)reallocate(lua, old.data(), old.size_bytes(), 0);
 }
 
 [[gnu::used]] inline vm::String* intern(lua_State* lua, const char* bytes, std::size_t size) {
-  vm::Global& global = global_of(lua);
+  vm::GlobalState& global = global_state_of(lua);
   const std::string_view wanted(bytes, size);
   const bool is_ours = global.allocate == &Runtime::allocate;
-  Runtime* const runtime = is_ours ? static_cast<Runtime*>(global.allocator) : nullptr;
+  Runtime* const runtime = is_ours ? static_cast<Runtime*>(global.allocator_user_data) : nullptr;
   const ClusterVersion version = is_ours ? runtime->version : ClusterVersion::k1_0;
   const std::uint32_t hash = hash_of(wanted, version);
-  for (vm::String* text = chain_of(global, hash); text != nullptr; text = text->next) {
+  for (vm::String* text = bucket_head(global, hash); text != nullptr; text = text->next) {
     if (text->hash != hash ||
         wanted != std::string_view(reinterpret_cast<char*>(text + 1), text->size))
       continue;
-    const bool was_garbage = (text->marked & ~global.current_white & kWhiteBits) != 0;
-    if (was_garbage) text->marked ^= kWhiteBits;
+    const bool was_garbage = (text->marked & ~global.current_white & kGcWhiteBits) != 0;
+    if (was_garbage) text->marked ^= kGcWhiteBits;
     // Charge for hashing and comparing the string. (The allocator charges for new strings.) If that
     // exceeds the budget, the instruction hook stops the script.
-    if (version >= ClusterVersion::k1_1) (void)runtime->spend(2 * (size / kBytesPerStep));
+    if (version >= ClusterVersion::k1_1) (void)runtime->spend_steps(2 * (size / kBytesPerStep));
     return text;
   }
   auto& text = new_object<vm::String>(lua, LUA_TSTRING, size, 1);
   *std::copy_n(bytes, size, reinterpret_cast<char*>(&text + 1)) = '\0';
   text.hash = hash;
-  text.next = std::exchange(chain_of(global, hash), &text);
+  text.next = std::exchange(bucket_head(global, hash), &text);
   const int buckets = global.string_buckets;
   if (std::cmp_greater(++global.string_count, buckets) && buckets < 1 << 30)
     resize(lua, 2 * buckets);
@@ -126,19 +126,20 @@ template <class Object>
                                                  const vm::Table* environment) {
   auto& data = new_object<vm::UserData>(lua, LUA_TUSERDATA, size, 0);
   data.environment = environment;
-  data.next = std::exchange(global_of(lua).main_thread->next, reinterpret_cast<vm::Header*>(&data));
+  data.next =
+      std::exchange(global_state_of(lua).main_thread->next, reinterpret_cast<vm::GcHeader*>(&data));
   return &data;
 }
 
 // Returns whether this file's string table functions have replaced those of the Lua library. `lua`
 // must be an interpreter for a cluster version above 1.0.
-[[nodiscard]] inline bool is_linked(lua_State* lua) {
-  constexpr std::string_view kText = "a text of which Lua would hash only a part";
-  lua_pushlstring(lua, kText.data(), kText.size());
+[[nodiscard]] inline bool is_replacement_linked(lua_State* lua) {
+  constexpr std::string_view kProbeText = "a text of which Lua would hash only a part";
+  lua_pushlstring(lua, kProbeText.data(), kProbeText.size());
   const std::uint32_t hash =
       reinterpret_cast<const vm::String*>(vm::value_at(lua, -1).object)->hash;
   lua_pop(lua, 1);
-  return hash == hash_of(kText, ClusterVersion::k1_1);
+  return hash == hash_of(kProbeText, ClusterVersion::k1_1);
 }
 
 }  // namespace seshat::script::string_table

@@ -35,28 +35,28 @@ namespace struct_library {
 inline constexpr std::string_view kIntegerOptions = "bBhHlLTiI";
 
 // A parser for the format strings of the `struct` library.
-class Format {
+class FormatParser {
  public:
-  Format(lua_State* lua, std::string_view text)
+  FormatParser(lua_State* lua, std::string_view text)
       : lua_(lua), unread_format_(text.substr(0, text.find('\0'))) {}
 
   // Reads the next option of the format string. `position` is the current offset in the packed
   // data, and determines the padding. Returns false at the end of the format string.
-  [[nodiscard]] bool next(std::size_t position) {
+  [[nodiscard]] bool read_next_option(std::size_t position) {
     if (unread_format_.empty()) return false;
     option_ = unread_format_[0];
     unread_format_.remove_prefix(1);
-    size_ = read_size();
+    value_size_ = read_size();
     padding_ = 0;
-    if (size_ != 0 && option_ != 'c') {
-      const std::size_t alignment = std::min(size_, alignment_);
+    if (value_size_ != 0 && option_ != 'c') {
+      const std::size_t alignment = std::min(value_size_, alignment_);
       padding_ = (alignment - (position & (alignment - 1))) & (alignment - 1);
     }
-    charge(lua_, 12 + size_ / kBytesPerStep);
+    charge_steps(lua_, 12 + value_size_ / kBytesPerStep);
     return true;
   }
   [[nodiscard]] char option() const { return option_; }
-  [[nodiscard]] std::size_t size() const { return size_; }
+  [[nodiscard]] std::size_t value_size() const { return value_size_; }
   [[nodiscard]] std::size_t padding() const { return padding_; }
   [[nodiscard]] bool is_little_endian() const { return is_little_endian_; }
   [[nodiscard]] bool is_integer() const {
@@ -71,7 +71,7 @@ class Format {
     } else if (option_ == '!') {
       alignment_ = read_number(8);
       if (!std::has_single_bit(alignment_)) {
-        raise(lua_, "alignment %d is not a power of 2", static_cast<int>(alignment_));
+        raise_error(lua_, "alignment %d is not a power of 2", static_cast<int>(alignment_));
       }
     } else if (option_ != ' ') {
       luaL_argerror(lua_, 1, lua_pushfstring(lua_, "invalid format option '%c'", option_));
@@ -88,7 +88,7 @@ class Format {
     std::size_t number = 0;
     for (; is_digit(); unread_format_.remove_prefix(1)) {
       number = 10 * number + static_cast<std::size_t>(unread_format_[0] - '0');
-      if (number > std::numeric_limits<int>::max()) raise(lua_, "integral size overflow");
+      if (number > std::numeric_limits<int>::max()) raise_error(lua_, "integral size overflow");
     }
     return number;
   }
@@ -107,8 +107,8 @@ class Format {
     if (!is_one_of("iI")) return 0;
     const std::size_t size = read_number(4);
     if (size <= kMaxIntegerSize) return size;
-    raise(lua_, "integral size %d is larger than limit of %d", static_cast<int>(size),
-          static_cast<int>(kMaxIntegerSize));
+    raise_error(lua_, "integral size %d is larger than limit of %d", static_cast<int>(size),
+                static_cast<int>(kMaxIntegerSize));
   }
 
   lua_State* lua_;
@@ -116,7 +116,7 @@ class Format {
   // The current character of the format string, such as 'i' or '<'.
   char option_ = '\0';
   // The size in bytes of the value that `option_` describes.
-  std::size_t size_ = 0;
+  std::size_t value_size_ = 0;
   std::size_t padding_ = 0;
   bool is_little_endian_ = true;
   std::size_t alignment_ = 1;
@@ -127,7 +127,7 @@ class Format {
 inline void append_integer(StringBuilder& out, std::uint64_t number, std::size_t size,
                            bool is_little_endian) {
   std::string bytes(size, '\0');
-  std::copy_n(little_endian(number).begin(), std::min<std::size_t>(size, 8), bytes.begin());
+  std::copy_n(to_little_endian(number).begin(), std::min<std::size_t>(size, 8), bytes.begin());
   if (!is_little_endian) std::reverse(bytes.begin(), bytes.end());
   out.append(bytes);
 }
@@ -137,7 +137,8 @@ inline void append_integer(StringBuilder& out, std::uint64_t number, std::size_t
 }
 
 // Converts an integer of `size` bytes to a Lua number, with sign extension if `is_signed`.
-[[nodiscard]] inline double as_number(std::uint64_t number, std::size_t size, bool is_signed) {
+[[nodiscard]] inline double integer_to_lua_number(std::uint64_t number, std::size_t size,
+                                                  bool is_signed) {
   if (!is_signed) return static_cast<double>(number);
   const int unused_bits = static_cast<int>(size < 8 ? 64 - 8 * size : 0);
   if (size == 0) return 0;
@@ -147,23 +148,23 @@ inline void append_integer(StringBuilder& out, std::uint64_t number, std::size_t
 // ---- Functions ----------------------------------------------------------------------------------
 
 // Appends the string argument at `index` to the output of struct.pack().
-inline void pack_text(lua_State* lua, const Format& format, int index, StringBuilder& out) {
-  const std::string_view text = text_argument(lua, index);
-  const std::size_t size = format.size() == 0 ? text.size() : format.size();
+inline void pack_string(lua_State* lua, const FormatParser& format, int index, StringBuilder& out) {
+  const std::string_view text = string_argument(lua, index);
+  const std::size_t size = format.value_size() == 0 ? text.size() : format.value_size();
   luaL_argcheck(lua, text.size() >= size, index + 1, "string too short");
   out.append(text.substr(0, size));
   if (format.option() == 's') out.append('\0');
 }
 
 inline int pack(lua_State* lua) {
-  Format format(lua, text_argument(lua, 1));
+  FormatParser format(lua, string_argument(lua, 1));
   StringBuilder out(lua);
   int index = 1;
-  while (format.next(out.bytes().size())) {
+  while (format.read_next_option(out.bytes().size())) {
     out.append(format.padding(), '\0');
     const bool is_little_endian = format.is_little_endian();
     if (format.is_integer()) {
-      append_integer(out, to_unsigned(luaL_checknumber(lua, ++index)), format.size(),
+      append_integer(out, to_unsigned(luaL_checknumber(lua, ++index)), format.value_size(),
                      is_little_endian);
     } else if (format.option() == 'x') {
       out.append('\0');
@@ -175,48 +176,49 @@ inline int pack(lua_State* lua) {
           out, std::bit_cast<std::uint64_t>(with_canonical_nan(luaL_checknumber(lua, ++index))),
           sizeof(double), is_little_endian);
     } else if (format.option() == 'c' || format.option() == 's') {
-      pack_text(lua, format, ++index, out);
+      pack_string(lua, format, ++index, out);
     } else {
       format.apply_layout_option();
     }
   }
-  return out.push();
+  return out.push_result();
 }
 
 // Pushes the string of an "s" or "c" option, and returns how many bytes it takes in the data. For
 // "c0", the previously unpacked value is popped and used as the length.
-inline std::size_t unpack_text(lua_State* lua, const Format& format, std::string_view rest,
-                               int& results) {
-  std::size_t size = format.size();
+inline std::size_t unpack_string(lua_State* lua, const FormatParser& format, std::string_view rest,
+                                 int& results) {
+  std::size_t size = format.value_size();
   if (format.option() == 's') {
     size = rest.find('\0');
-    if (size == rest.npos) raise(lua, "unfinished string in data");
-    push_text(lua, rest.substr(0, size));
+    if (size == rest.npos) raise_error(lua, "unfinished string in data");
+    push_string(lua, rest.substr(0, size));
     ++results;
     return size + 1;
   }
   if (size == 0) {
-    if (results == 0 || lua_isnumber(lua, -1) == 0) raise(lua, "format 'c0' needs a previous size");
+    if (results == 0 || lua_isnumber(lua, -1) == 0)
+      raise_error(lua, "format 'c0' needs a previous size");
     size = static_cast<std::size_t>(to_integer(lua_tonumber(lua, -1)));
     lua_pop(lua, 1);
     --results;
     luaL_argcheck(lua, size <= rest.size(), 2, "data string too short");
   }
-  push_text(lua, rest.substr(0, size));
+  push_string(lua, rest.substr(0, size));
   ++results;
   return size;
 }
 
 inline int unpack(lua_State* lua) {
-  Format format(lua, text_argument(lua, 1));
-  const std::string_view data = text_argument(lua, 2);
+  FormatParser format(lua, string_argument(lua, 1));
+  const std::string_view data = string_argument(lua, 2);
   const std::int64_t first = integer_argument(lua, 3, 1);
   luaL_argcheck(lua, first > 0, 3, "offset must be 1 or greater");
   std::size_t position = static_cast<std::size_t>(first - 1);
   int results = 0;
-  while (format.next(position)) {
+  while (format.read_next_option(position)) {
     position += format.padding();
-    std::size_t size = format.size();
+    std::size_t size = format.value_size();
     luaL_argcheck(lua, size <= data.size() && position <= data.size() - size, 2,
                   "data string too short");
     luaL_checkstack(lua, 2, "too many results");
@@ -225,7 +227,7 @@ inline int unpack(lua_State* lua) {
         format.option() == 'c' ? 0 : read_integer(rest.substr(0, size), format.is_little_endian());
     if (format.is_integer()) {
       const bool is_signed = format.option() >= 'a';
-      lua_pushnumber(lua, as_number(number, size, is_signed));
+      lua_pushnumber(lua, integer_to_lua_number(number, size, is_signed));
       ++results;
     } else if (format.option() == 'f') {
       lua_pushnumber(lua, std::bit_cast<float>(static_cast<std::uint32_t>(number)));
@@ -234,7 +236,7 @@ inline int unpack(lua_State* lua) {
       lua_pushnumber(lua, std::bit_cast<double>(number));
       ++results;
     } else if (format.option() == 'c' || format.option() == 's') {
-      size = unpack_text(lua, format, rest, results);
+      size = unpack_string(lua, format, rest, results);
     } else if (format.option() != 'x') {
       format.apply_layout_option();
     }
@@ -245,17 +247,17 @@ inline int unpack(lua_State* lua) {
 }
 
 inline int size(lua_State* lua) {
-  Format format(lua, text_argument(lua, 1));
+  FormatParser format(lua, string_argument(lua, 1));
   std::size_t position = 0;
-  while (format.next(position)) {
+  while (format.read_next_option(position)) {
     position += format.padding();
     const char option = format.option();
     if (option == 's') luaL_argerror(lua, 1, "option 's' has no fixed size");
-    if (option == 'c' && format.size() == 0) {
+    if (option == 'c' && format.value_size() == 0) {
       luaL_argerror(lua, 1, "option 'c0' has no fixed size");
     }
-    if (format.size() == 0 && !format.is_integer()) format.apply_layout_option();
-    position += format.size();
+    if (format.value_size() == 0 && !format.is_integer()) format.apply_layout_option();
+    position += format.value_size();
   }
   lua_pushnumber(lua, static_cast<double>(position));
   return 1;

@@ -22,13 +22,13 @@ namespace table_library {
 inline constexpr std::uint64_t kStepsToMoveElement = 4;  // cost of moving one element
 
 // Returns the length of the table in the first argument.
-inline int size(lua_State* lua) {
+inline int table_argument_length(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
-  return list_size(lua, 1);
+  return table_length(lua, 1);
 }
 
 // Returns an optional integer argument, clamped to half the range of int.
-inline int int_argument(lua_State* lua, int index, int fallback) {
+inline int clamped_index_argument(lua_State* lua, int index, int fallback) {
   const std::int64_t number = integer_argument(lua, index, fallback);
   constexpr std::int64_t kMaxIndex = std::numeric_limits<int>::max() / 2;
   return static_cast<int>(std::clamp(number, -kMaxIndex, kMaxIndex));
@@ -37,28 +37,29 @@ inline int int_argument(lua_State* lua, int index, int fallback) {
 // Implements table.concat().
 inline int concat(lua_State* lua) {
   const std::string_view separator =
-      lua_isnoneornil(lua, 2) ? std::string_view() : text_argument(lua, 2);
-  const int count = size(lua);
-  const int first = int_argument(lua, 3, 1);
-  const int last = int_argument(lua, 4, count);
+      lua_isnoneornil(lua, 2) ? std::string_view() : string_argument(lua, 2);
+  const int count = table_argument_length(lua);
+  const int first = clamped_index_argument(lua, 3, 1);
+  const int last = clamped_index_argument(lua, 4, count);
   charge_item_lookups(lua, 1, first, last);
   StringBuilder text(lua);
   for (int i = first; i <= last; ++i) {
-    charge(lua, 6);
+    charge_steps(lua, 6);
     lua_rawgeti(lua, 1, i);
     if (lua_isstring(lua, -1) == 0) {
-      raise(lua, "invalid value (%s) at index %d in table for 'concat'", luaL_typename(lua, -1), i);
+      raise_error(lua, "invalid value (%s) at index %d in table for 'concat'",
+                  luaL_typename(lua, -1), i);
     }
-    text.append(text_at(lua, -1));
+    text.append(string_at(lua, -1));
     if (i < last) text.append(separator);
     lua_pop(lua, 1);
   }
-  return text.push();
+  return text.push_result();
 }
 
 // Moves the elements `from` to `to - 1` up by one place. Element `to` is overwritten.
-inline void move_up(lua_State* lua, int from, int to) {
-  if (to > from) charge(lua, kStepsToMoveElement * static_cast<std::uint64_t>(to - from));
+inline void shift_elements_up(lua_State* lua, int from, int to) {
+  if (to > from) charge_steps(lua, kStepsToMoveElement * static_cast<std::uint64_t>(to - from));
   for (int i = to; i > from; --i) {
     lua_rawgeti(lua, 1, i - 1);
     lua_rawseti(lua, 1, i);
@@ -66,15 +67,15 @@ inline void move_up(lua_State* lua, int from, int to) {
 }
 
 inline int insert(lua_State* lua) {
-  const int end = size(lua) + 1;
+  const int end = table_argument_length(lua) + 1;
   int at = end;
   if (lua_gettop(lua) == 3) {
     (void)luaL_checknumber(lua, 2);
-    at = int_argument(lua, 2, end);
+    at = clamped_index_argument(lua, 2, end);
     charge_item_lookups(lua, 1, at, end, 2);
-    move_up(lua, at, std::max(at, end));
+    shift_elements_up(lua, at, std::max(at, end));
   } else if (lua_gettop(lua) != 2) {
-    raise(lua, "wrong number of arguments to 'insert'");
+    raise_error(lua, "wrong number of arguments to 'insert'");
   }
   charge_item_lookups(lua, 1, at, at);
   lua_rawseti(lua, 1, at);
@@ -82,11 +83,11 @@ inline int insert(lua_State* lua) {
 }
 
 inline int remove(lua_State* lua) {
-  const int last = size(lua);
-  const int at = int_argument(lua, 2, last);
+  const int last = table_argument_length(lua);
+  const int at = clamped_index_argument(lua, 2, last);
   if (at >= 1) charge_item_lookups(lua, 1, at, last, 2);
   if (at < 1 || at > last) return 0;
-  charge(lua, kStepsToMoveElement * static_cast<std::uint64_t>(last - at));
+  charge_steps(lua, kStepsToMoveElement * static_cast<std::uint64_t>(last - at));
   lua_rawgeti(lua, 1, at);
   for (int i = at; i < last; ++i) {
     lua_rawgeti(lua, 1, i + 1);
@@ -102,8 +103,8 @@ inline int greatest_index(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
   double greatest = 0;
   begin_traversal(lua, 1);
-  while (next_key(lua, 1)) {
-    charge(lua, 1);
+  while (next_table_entry(lua, 1)) {
+    charge_steps(lua, 1);
     lua_pop(lua, 1);
     if (lua_type(lua, -1) == LUA_TNUMBER) greatest = std::max(greatest, lua_tonumber(lua, -1));
   }
@@ -116,7 +117,7 @@ inline int for_each(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
   luaL_checktype(lua, 2, LUA_TFUNCTION);
   begin_traversal(lua, 1);
-  while (next_key(lua, 1)) {
+  while (next_table_entry(lua, 1)) {
     lua_pushvalue(lua, 2);
     lua_pushvalue(lua, -3);
     lua_pushvalue(lua, -3);
@@ -128,18 +129,18 @@ inline int for_each(lua_State* lua) {
 }
 
 // Implements table.getn().
-inline int get_size(lua_State* lua) {
-  lua_pushinteger(lua, size(lua));
+inline int getn(lua_State* lua) {
+  lua_pushinteger(lua, table_argument_length(lua));
   return 1;
 }
 
 // Implements table.foreachi(). Stops when the callback returns a value other than nil.
-inline int for_each_item(lua_State* lua) {
-  const int count = size(lua);
+inline int for_each_array_element(lua_State* lua) {
+  const int count = table_argument_length(lua);
   luaL_checktype(lua, 2, LUA_TFUNCTION);
   for (int i = 1; i <= count; ++i) {
-    constexpr std::uint64_t kStepsOfCall = 10;
-    charge(lua, kStepsOfCall);
+    constexpr std::uint64_t kStepsPerCallback = 10;
+    charge_steps(lua, kStepsPerCallback);
     charge_item_lookups(lua, 1, i, i);
     lua_pushvalue(lua, 2);
     lua_pushinteger(lua, i);
@@ -152,18 +153,18 @@ inline int for_each_item(lua_State* lua) {
 }
 
 // Compares two values with `<`. This is the default comparator of table.sort().
-inline int is_less(lua_State* lua) {
+inline int default_comparator(lua_State* lua) {
   const bool are_texts = lua_type(lua, 1) == LUA_TSTRING && lua_type(lua, 2) == LUA_TSTRING;
-  if (are_texts) charge(lua, steps_to_compare(text_at(lua, 1), text_at(lua, 2)));
+  if (are_texts) charge_steps(lua, steps_to_compare_strings(string_at(lua, 1), string_at(lua, 2)));
   lua_pushboolean(lua, lua_lessthan(lua, 1, 2));
   return 1;
 }
 
 // Calls the comparator of table.sort(), which is the upvalue, and charges for the call. The
 // comparator may be a C function, which the instruction hook does not see.
-inline int compare(lua_State* lua) {
+inline int call_comparator(lua_State* lua) {
   constexpr std::uint64_t kStepsPerComparatorCall = 30;
-  charge(lua, kStepsPerComparatorCall + Runtime::of(lua).cache_miss_steps());
+  charge_steps(lua, kStepsPerComparatorCall + Runtime::of(lua).cache_miss_steps());
   lua_pushvalue(lua, lua_upvalueindex(1));
   lua_insert(lua, 1);
   lua_call(lua, 2, 1);
@@ -172,15 +173,15 @@ inline int compare(lua_State* lua) {
 
 // Implements table.sort(): calls Lua's own sort, which is the upvalue, and charges for its work.
 inline int sort(lua_State* lua) {
-  const int count = size(lua);
+  const int count = table_argument_length(lua);
   charge_item_lookups(lua, 1, 1, count, 2 * std::bit_width(static_cast<unsigned>(count)));
   if (!lua_isnoneornil(lua, 2)) luaL_checktype(lua, 2, LUA_TFUNCTION);
   lua_settop(lua, 2);
   if (lua_isnil(lua, 2)) {
-    lua_pushcfunction(lua, &is_less);
+    lua_pushcfunction(lua, &default_comparator);
     lua_replace(lua, 2);
   }
-  lua_pushcclosure(lua, &compare, 1);
+  lua_pushcclosure(lua, &call_comparator, 1);
   lua_pushvalue(lua, lua_upvalueindex(1));
   lua_insert(lua, 1);
   lua_call(lua, 2, 0);
@@ -194,8 +195,8 @@ inline void open_table_library(lua_State* lua) {
   open_lua_library(lua, &luaopen_table, "table");
   add_functions(lua, {{"concat", &lib::concat},
                       {"foreach", &lib::for_each},
-                      {"foreachi", &lib::for_each_item},
-                      {"getn", &lib::get_size},
+                      {"foreachi", &lib::for_each_array_element},
+                      {"getn", &lib::getn},
                       {"insert", &lib::insert},
                       {"maxn", &lib::greatest_index},
                       {"remove", &lib::remove}});

@@ -21,8 +21,8 @@
 namespace seshat::script::vm {
 
 // The first fields of every garbage-collected Lua object.
-struct Header {
-  Header* next;
+struct GcHeader {
+  GcHeader* next;
   std::uint8_t type;
   // The mark bits of Lua's garbage collector.
   std::uint8_t marked;
@@ -32,7 +32,7 @@ struct Header {
 // A Lua value with its type tag (Lua's TValue).
 struct Value {
   union {
-    const Header* object;
+    const GcHeader* object;
     double number;
     int boolean;
     std::uint64_t bits;
@@ -49,23 +49,23 @@ struct String {
   std::size_t size;
 };
 // One key-value pair in the hash part of a Lua table.
-struct Node {
+struct HashNode {
   Value value;
   Value key;  // Lua's TKey, without its `next` pointer
-  const Node* next;
+  const HashNode* next;
 };
 struct Table {
-  Header header;
+  GcHeader header;
   const void* metatable;
-  const Value* list;
-  const Node* nodes;
+  const Value* array;
+  const HashNode* nodes;
   const void* last_free;
   const void* gray_list;
   // The size of the table's array part (`sizearray` in Lua's source).
-  int list_size;
+  int array_size;
 };
 struct UserData {
-  Header* next;
+  GcHeader* next;
   std::uint8_t type;
   std::uint8_t marked;
   const Table* metatable;
@@ -74,52 +74,52 @@ struct UserData {
 };
 // The first fields of Lua's Proto: the compiled code of a function.
 struct Prototype {
-  Header header;
+  GcHeader header;
   const Value* constants;
   const std::uint32_t* code;
 };
 // The first fields of Lua's LClosure: a function written in Lua.
 struct Closure {
-  Header header;
+  GcHeader header;
   void* gray_list;
   const Table* environment;
   const Prototype* prototype;
 };
 // The first fields of Lua's CallInfo: one frame of the call stack.
-struct Call {
+struct CallInfo {
   const Value* base;
   const Value* function;
 };
 // The first fields of Lua's global_State, which all coroutines share.
-struct Global {
+struct GlobalState {
   String** strings;  // hash table of all interned strings
   std::uint32_t string_count;
   int string_buckets;
   lua_Alloc allocate;
   // The user data that Lua passes to `allocate`.
-  void* allocator;
+  void* allocator_user_data;
   // The garbage collector's current "white" color, which marks objects that it has not reached.
   std::uint8_t current_white;
   std::uint8_t collector_state;
   std::uint64_t unused[17];
-  Header* main_thread;
+  GcHeader* main_thread;
   std::uint64_t open_upvalues[5];
-  const Table* metatables[9];          // indexed by Lua type
-  const Header* metamethod_names[17];  // __index, __newindex, ...
+  const Table* metatables[9];            // indexed by Lua type
+  const GcHeader* metamethod_names[17];  // __index, __newindex, ...
 };
 // The first fields of lua_State: one coroutine.
 struct Thread {
-  Header header;
+  GcHeader header;
   const Value* top;
   const Value* base;
   // The interpreter state that all coroutines share.
-  Global* global;
-  const Call* call;
+  GlobalState* global;
+  const CallInfo* call;
   const std::uint32_t* next_instruction;
 };
-static_assert(sizeof(void*) == 8 && sizeof(Header) == 16 && sizeof(Value) == 16);
-static_assert(sizeof(String) == 24 && sizeof(Node) == 40 && offsetof(Table, list_size) == 56);
-static_assert(offsetof(Global, metatables) == 224);
+static_assert(sizeof(void*) == 8 && sizeof(GcHeader) == 16 && sizeof(Value) == 16);
+static_assert(sizeof(String) == 24 && sizeof(HashNode) == 40 && offsetof(Table, array_size) == 56);
+static_assert(offsetof(GlobalState, metatables) == 224);
 
 enum Opcode : std::uint8_t {
   kGetGlobal = 5,
@@ -163,37 +163,40 @@ class Frame {
 
   // Returns whether the running function is written in Lua and has reached its first instruction.
   // Inside the instruction hook, the result is always true.
-  [[nodiscard]] bool has_instruction() const {
+  [[nodiscard]] bool has_current_instruction() const {
     const Value& function = *thread_.call->function;
     const bool is_in_lua = function.type == LUA_TFUNCTION && function.object->flags == 0;
     return is_in_lua && thread_.next_instruction != closure().prototype->code;
   }
   // Returns the instruction that is being executed.
-  [[nodiscard]] Instruction current() const { return {thread_.next_instruction[-1]}; }
+  [[nodiscard]] Instruction current_instruction() const { return {thread_.next_instruction[-1]}; }
   // Returns the preceding instruction in the code, which usually ran just before. At the start of a
   // function, returns a no-op.
-  [[nodiscard]] Instruction previous() const {
+  [[nodiscard]] Instruction previous_instruction() const {
     const bool is_first = thread_.next_instruction - 1 == closure().prototype->code;
     return {is_first ? 0 : thread_.next_instruction[-2]};
   }
   // Returns the value in the running function's register `number`.
-  [[nodiscard]] const Value& in_register(unsigned number) const { return thread_.base[number]; }
+  [[nodiscard]] const Value& register_value(unsigned number) const { return thread_.base[number]; }
   [[nodiscard]] const Value& constant(unsigned number) const {
     return closure().prototype->constants[number];
   }
   // Returns the register or the constant that an operand refers to ("RK" in Lua's source).
   [[nodiscard]] const Value& operand(unsigned number) const {
-    constexpr unsigned kConstant = 256;
-    return number < kConstant ? in_register(number) : constant(number - kConstant);
+    constexpr unsigned kFirstConstantOperand = 256;
+    return number < kFirstConstantOperand ? register_value(number)
+                                          : constant(number - kFirstConstantOperand);
   }
   [[nodiscard]] const Table& globals() const { return *closure().environment; }
-  [[nodiscard]] Value globals_value() const { return {{.object = &globals().header}, LUA_TTABLE}; }
+  [[nodiscard]] Value globals_as_value() const {
+    return {{.object = &globals().header}, LUA_TTABLE};
+  }
   // Returns the number of values from register `from` to the top of the stack.
-  [[nodiscard]] std::uint64_t values_up_to_top(unsigned from) const {
+  [[nodiscard]] std::uint64_t count_values_to_top(unsigned from) const {
     return distance(thread_.base + from, thread_.top);
   }
   // Returns the number of stack slots that the running vararg function and its arguments occupy.
-  [[nodiscard]] std::uint64_t arguments() const {
+  [[nodiscard]] std::uint64_t vararg_slot_count() const {
     return distance(thread_.call->function, thread_.base);
   }
 
@@ -208,19 +211,19 @@ class Frame {
 };
 
 // Returns the length of a string, or 0 if `value` is not a string.
-[[nodiscard]] inline std::size_t text_size(const Value& value) {
+[[nodiscard]] inline std::size_t string_length(const Value& value) {
   return value.type == LUA_TSTRING ? reinterpret_cast<const String*>(value.object)->size : 0;
 }
 
 // Returns the bytes of a string, or an empty view if `value` is not a string.
-[[nodiscard]] inline std::string_view text_of(const Value& value) {
+[[nodiscard]] inline std::string_view string_view_of(const Value& value) {
   if (value.type != LUA_TSTRING) return {};
-  return {reinterpret_cast<const char*>(value.object) + sizeof(String), text_size(value)};
+  return {reinterpret_cast<const char*>(value.object) + sizeof(String), string_length(value)};
 }
 
 // Returns the number of slots in the table's array and hash parts. A traversal visits them all.
 [[nodiscard]] inline std::size_t capacity_of(const Table& table) {
-  return static_cast<std::size_t>(table.list_size) + (std::size_t{1} << table.header.log2_nodes);
+  return static_cast<std::size_t>(table.array_size) + (std::size_t{1} << table.header.log2_nodes);
 }
 
 // ---- Collisions ---------------------------------------------------------------------------------
@@ -230,7 +233,7 @@ class Frame {
 
 // Returns the length of a hash chain, but stops counting at `max_length`.
 template <class Link>
-[[nodiscard]] std::size_t length_of(const Link* next, std::size_t max_length = 1 << 20) {
+[[nodiscard]] std::size_t hash_chain_length(const Link* next, std::size_t max_length = 1 << 20) {
   std::size_t length = 0;
   for (; next != nullptr && length < max_length; ++length) next = next->next;
   return length;
@@ -255,18 +258,19 @@ template <class Link>
 // Returns the length of the hash chain that Lua searches for this key.
 [[nodiscard]] inline std::size_t key_chain_length(const Table& table, const Value& key) {
   if (key.type == LUA_TNIL) return 0;  // nil can't be hashed: its value bits are arbitrary
-  return length_of(table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_nodes));
+  return hash_chain_length(table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_nodes));
 }
 
 // Returns the length of the hash chain that Lua searches when it interns this string.
 [[nodiscard]] inline std::size_t string_chain_length(lua_State* lua, const Value& text) {
-  const Global& global = *reinterpret_cast<const Thread*>(lua)->global;
+  const GlobalState& global = *reinterpret_cast<const Thread*>(lua)->global;
   const std::uint32_t hash = reinterpret_cast<const String*>(text.object)->hash;
-  return length_of(global.strings[hash & static_cast<std::uint32_t>(global.string_buckets - 1)]);
+  return hash_chain_length(
+      global.strings[hash & static_cast<std::uint32_t>(global.string_buckets - 1)]);
 }
 
 // Statistics of the hash tables that Lua uses while it compiles source code.
-struct ChainStats {
+struct HashChainStats {
   static constexpr std::size_t kMaxLength = 200;  // chain length at which counting stops
   // The length of the longest hash chain.
   std::size_t longest = 0;
@@ -275,10 +279,10 @@ struct ChainStats {
 
 // Measures the hash chains of the interned strings and of the tables on the stack, where Lua's
 // compiler keeps the constants of each function. Call it from the lua_Reader callback.
-[[nodiscard]] inline ChainStats measure_compiler_hash_chains(lua_State* lua) {
-  ChainStats chains;
+[[nodiscard]] inline HashChainStats measure_compiler_hash_chains(lua_State* lua) {
+  HashChainStats chains;
   const auto follow = [&](const auto* next) {
-    chains.longest = std::max(chains.longest, length_of(next, ChainStats::kMaxLength));
+    chains.longest = std::max(chains.longest, hash_chain_length(next, HashChainStats::kMaxLength));
     ++chains.buckets;
   };
   const Thread& thread = *reinterpret_cast<const Thread*>(lua);

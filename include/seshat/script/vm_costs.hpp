@@ -11,7 +11,7 @@
 //
 // That is too inexact if a single instruction can take long: `a .. b` with 10 MB takes 2 ms. So once
 // a script has a large value, the hook looks at every instruction
-// (Runtime::count_each_instruction).
+// (Runtime::enable_exact_metering).
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_VM_COSTS_HPP
@@ -33,7 +33,7 @@ namespace seshat::script {
 [[nodiscard]] inline std::uint64_t steps_to_parse_number(const vm::Value& value) {
   constexpr std::uint64_t kBaseParseSteps = 20;
   if (value.type != LUA_TSTRING) return 0;
-  const char* const text = vm::text_of(value).data();  // Lua strings end with '\0'
+  const char* const text = vm::string_view_of(value).data();  // Lua strings end with '\0'
   const bool is_hexadecimal = text[0] != '\0' && (text[1] == 'x' || text[1] == 'X');
   const std::size_t digits =
       std::strspn(text, is_hexadecimal ? "0123456789abcdefABCDEFxX.+- \t\n\v\f\r"
@@ -43,22 +43,23 @@ namespace seshat::script {
 
 // Returns the cost of a call instruction. Assumes that string arguments are converted to numbers,
 // as any library function may do.
-[[nodiscard]] inline std::uint64_t steps_of_call(const vm::Frame& frame, vm::Instruction call) {
-  constexpr std::uint64_t kStepsOfCall = 10;
-  const std::uint64_t values = call.b() == 0 ? frame.values_up_to_top(call.a()) : call.b();
-  std::uint64_t steps = kStepsOfCall + values;
+[[nodiscard]] inline std::uint64_t call_instruction_steps(const vm::Frame& frame,
+                                                          vm::Instruction call) {
+  constexpr std::uint64_t kStepsPerCall = 10;
+  const std::uint64_t values = call.b() == 0 ? frame.count_values_to_top(call.a()) : call.b();
+  std::uint64_t steps = kStepsPerCall + values;
   for (unsigned i = 1; i < values; ++i)
-    steps += steps_to_parse_number(frame.in_register(call.a() + i));
+    steps += steps_to_parse_number(frame.register_value(call.a() + i));
   return steps;
 }
 
 // Returns how much more the current instruction costs than a simple one, given its operands. Only
 // the instruction hook may call this function.
-[[nodiscard]] inline std::uint64_t extra_steps(lua_State* lua) {
+[[nodiscard]] inline std::uint64_t extra_instruction_steps(lua_State* lua) {
   constexpr std::uint64_t kStepsPerIteratorCall = 20;
-  constexpr std::uint64_t kStepsOfConcat = 12;
+  constexpr std::uint64_t kStepsPerConcat = 12;
   const vm::Frame frame(lua);
-  const vm::Instruction current = frame.current();
+  const vm::Instruction current = frame.current_instruction();
   const unsigned opcode = current.opcode();
   if (opcode >= vm::kAdd && opcode <= vm::kPower) {
     return 1 + steps_to_parse_number(frame.operand(current.b())) +
@@ -70,30 +71,30 @@ namespace seshat::script {
       return steps_to_parse_number(frame.operand(current.b()));
     case vm::kForPrepare:
       for (unsigned i = 0; i < 3; ++i)
-        steps += steps_to_parse_number(frame.in_register(current.a() + i));
+        steps += steps_to_parse_number(frame.register_value(current.a() + i));
       return steps;
     case vm::kForIn:
       return kStepsPerIteratorCall;
     case vm::kConcat:
       for (unsigned i = current.b(); i <= current.c(); ++i) {
-        const vm::Value& part = frame.in_register(i);
+        const vm::Value& part = frame.register_value(i);
         steps += part.type == LUA_TNUMBER ? kStepsToFormatNumber
-                                          : 2 + vm::text_size(part) / kBytesPerStep;
+                                          : 2 + vm::string_length(part) / kBytesPerStep;
       }
-      return kStepsOfConcat + steps;
+      return kStepsPerConcat + steps;
     case vm::kLess:
     case vm::kLessOrEqual:
       if (frame.operand(current.b()).type != LUA_TSTRING) return 0;
-      return steps_to_compare(vm::text_of(frame.operand(current.b())),
-                              vm::text_of(frame.operand(current.c())));
+      return steps_to_compare_strings(vm::string_view_of(frame.operand(current.b())),
+                                      vm::string_view_of(frame.operand(current.c())));
     case vm::kCall:
     case vm::kTailCall:
-      return steps_of_call(frame, current);
+      return call_instruction_steps(frame, current);
     case vm::kReturn:
     case vm::kSetList:
-      return current.b() == 0 ? frame.values_up_to_top(current.a()) : current.b();
+      return current.b() == 0 ? frame.count_values_to_top(current.a()) : current.b();
     case vm::kVarArg:
-      return current.b() == 0 ? frame.arguments() : current.b();
+      return current.b() == 0 ? frame.vararg_slot_count() : current.b();
     default:
       return 0;
   }
@@ -101,15 +102,15 @@ namespace seshat::script {
 
 // Returns the cost of the current instruction's hash lookups, including collisions of keys and of
 // interned strings. Only the instruction hook may call this function.
-[[nodiscard]] inline std::uint64_t lookup_steps(lua_State* lua) {
+[[nodiscard]] inline std::uint64_t instruction_lookup_steps(lua_State* lua) {
   const vm::Frame frame(lua);
-  const vm::Instruction current = frame.current();
-  const vm::Instruction previous = frame.previous();
+  const vm::Instruction current = frame.current_instruction();
+  const vm::Instruction previous = frame.previous_instruction();
   std::size_t count = 0;
   std::uint64_t steps = 0;
   if (previous.opcode() == vm::kConcat) {
-    const vm::Value& concatenated = frame.in_register(previous.a());
-    if (concatenated.type == LUA_TSTRING) steps = steps_of_string_collisions(lua, concatenated);
+    const vm::Value& concatenated = frame.register_value(previous.a());
+    if (concatenated.type == LUA_TSTRING) steps = string_collision_steps(lua, concatenated);
   }
   const auto look_up = [&](const vm::Value& table, const vm::Value& key) {
     if (table.type != LUA_TTABLE) return;
@@ -123,47 +124,49 @@ namespace seshat::script {
       break;
     case vm::kGetTable:
     case vm::kSelf:
-      look_up(frame.in_register(current.b()), frame.operand(current.c()));
+      look_up(frame.register_value(current.b()), frame.operand(current.c()));
       break;
     case vm::kSetTable:
-      look_up(frame.in_register(current.a()), frame.operand(current.b()));
+      look_up(frame.register_value(current.a()), frame.operand(current.b()));
       break;
     default:
       break;
   }
-  return steps + steps_of_collisions(count) + vm::metatable_and_length_steps(lua);
+  return steps + hash_collision_steps(count) + vm::metatable_and_length_steps(lua);
 }
 
 // Implements Lua's count hook: charges the script for the instructions since the hook last ran.
-inline void count_instructions(lua_State* lua, lua_Debug* /*where*/) {
+inline void instruction_count_hook(lua_State* lua, lua_Debug* /*where*/) {
   Runtime& runtime = Runtime::of(lua);
   const auto instructions = static_cast<std::uint64_t>(lua_gethookcount(lua));
   if (instructions == 1) {
     const std::uint64_t collisions =
-        runtime.should_sample_cost() ? Runtime::kCallsPerCostSample * lookup_steps(lua) : 0;
-    constexpr std::uint64_t kStepsWithHook = 8;
-    return charge(lua, kStepsWithHook + extra_steps(lua) + collisions);
+        runtime.should_sample_cost() ? Runtime::kCallsPerCostSample * instruction_lookup_steps(lua)
+                                     : 0;
+    constexpr std::uint64_t kStepsPerHookCall = 8;
+    return charge_steps(lua, kStepsPerHookCall + extra_instruction_steps(lua) + collisions);
   }
-  charge(lua,
-         instructions + Runtime::kMaxHookInterval / 2 * (extra_steps(lua) + lookup_steps(lua)));
-  runtime.set_hook_interval(lua);
+  charge_steps(lua,
+               instructions + Runtime::kMaxHookInterval / 2 *
+                                  (extra_instruction_steps(lua) + instruction_lookup_steps(lua)));
+  runtime.schedule_metering_hook(lua);
 }
 
 // Returns whether the structures in vm.hpp match the linked Lua library. As a test, meters a string
 // comparison whose cost is known in advance. No script may be running in `lua`.
 [[nodiscard]] inline bool is_supported_lua(lua_State* lua) {
   const std::string text(10'000, 'a');
-  const auto steps = static_cast<std::int64_t>(steps_to_compare(text, text));
+  const auto steps = static_cast<std::int64_t>(steps_to_compare_strings(text, text));
   if (luaL_loadstring(lua, "local a, b = ... return a < b") != 0) return false;
-  push_text(lua, text);
-  push_text(lua, text + 'b');
+  push_string(lua, text);
+  push_string(lua, text + 'b');
   Runtime& runtime = Runtime::of(lua);
-  runtime.begin(lua, 100 * steps, 0);
-  runtime.count_each_instruction();
+  runtime.begin_script(lua, 100 * steps, 0);
+  runtime.enable_exact_metering();
   const std::int64_t before = runtime.steps_left();
   const bool is_less = lua_pcall(lua, 2, 1, 0) == 0 && lua_toboolean(lua, -1) != 0;
   const std::int64_t spent = before - runtime.steps_left();
-  runtime.end();
+  runtime.end_script();
   lua_settop(lua, 0);
   return is_less && spent >= steps && spent < steps + 200;
 }

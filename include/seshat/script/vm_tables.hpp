@@ -27,9 +27,9 @@ namespace seshat::script::vm {
 // A script is not charged for searching hash chains up to this length.
 inline constexpr std::size_t kMaxUnchargedChainLength = 16;
 // Lua follows __index and __newindex through this many tables.
-inline constexpr int kMaxMetatables = 100;
+inline constexpr int kMaxMetatableChainLength = 100;
 
-[[nodiscard]] inline const Table* table_of(const Value& value) {
+[[nodiscard]] inline const Table* as_table(const Value& value) {
   return value.type == LUA_TTABLE ? reinterpret_cast<const Table*>(value.object) : nullptr;
 }
 
@@ -37,20 +37,21 @@ inline constexpr int kMaxMetatables = 100;
 class LookupCostCounter {
  public:
   explicit LookupCostCounter(lua_State* lua)
-      : global_(*reinterpret_cast<const Thread*>(lua)->global) {}
+      : global_state_(*reinterpret_cast<const Thread*>(lua)->global) {}
 
   // Returns the cost of the lookups so far, in steps (Lua instructions).
   [[nodiscard]] std::uint64_t steps() const { return steps_; }
 
   // Returns whether table[index] is not nil.
   bool has_item(const Table& table, std::int64_t index) {
-    if (index >= 1 && index <= table.list_size) return table.list[index - 1].type != LUA_TNIL;
-    return find(table, {{.number = static_cast<double>(index)}, LUA_TNUMBER}) != nullptr;
+    if (index >= 1 && index <= table.array_size) return table.array[index - 1].type != LUA_TNIL;
+    return find_table_value(table, {{.number = static_cast<double>(index)}, LUA_TNUMBER}) !=
+           nullptr;
   }
   // Adds the cost of Lua's length operator (`#table`) to `steps_`. To measure the cost, repeats
   // luaH_getn()'s search for the last element.
-  void find_end(const Table& table) {
-    std::int64_t last = table.list_size;
+  void add_length_operator_cost(const Table& table) {
+    std::int64_t last = table.array_size;
     // If the array part ends with nil, Lua searches only the array part, without any hash lookup.
     if (last > 0 && !has_item(table, last)) return;
     std::int64_t after = last + 1;
@@ -66,53 +67,55 @@ class LookupCostCounter {
     }
   }
   // Adds the cost of looking up every metamethod of `value`.
-  void find_metamethods(const Value& value) {
-    for (const Header* name : global_.metamethod_names) (void)metamethod(value, name);
+  void add_metamethod_lookup_cost(const Value& value) {
+    for (const GcHeader* name : global_state_.metamethod_names) (void)find_metamethod(value, name);
   }
   // Calls visit(table) for each table in the __index chain that starts at `value`. If `is_store` is
   // set, follows __newindex instead.
   template <class Visit>
   void walk_metatables(const Value& value, bool is_store, Visit visit) {
     const Value* next = &value;
-    for (int i = 0; i < kMaxMetatables && next != nullptr; ++i) {
-      if (const Table* table = table_of(*next)) visit(*table);
+    for (int i = 0; i < kMaxMetatableChainLength && next != nullptr; ++i) {
+      if (const Table* table = as_table(*next)) visit(*table);
       if (next->type == LUA_TFUNCTION) return;
-      next = metamethod(*next, global_.metamethod_names[is_store ? 1 : 0]);
+      next = find_metamethod(*next, global_state_.metamethod_names[is_store ? 1 : 0]);
     }
   }
   // Adds the cost of looking up `key` in the tables that `value` inherits from through metatables.
-  void find_inherited_key(const Value& value, const Value& key, bool is_store) {
+  void add_inherited_lookup_cost(const Value& value, const Value& key, bool is_store) {
     constexpr std::uint64_t kStepsPerTable = 4;
     int tables = 0;
     walk_metatables(value, is_store, [&](const Table& table) {
       if (tables++ == 0 && value.type == LUA_TTABLE) return;
       steps_ += kStepsPerTable;
-      charge_chain(key_chain_length(table, key));
+      add_hash_chain_cost(key_chain_length(table, key));
     });
   }
 
  private:
   // Charges the script for searching a hash chain of `keys` keys, unless the chain is short.
-  void charge_chain(std::size_t keys) { steps_ += keys > kMaxUnchargedChainLength ? keys : 0; }
+  void add_hash_chain_cost(std::size_t keys) {
+    steps_ += keys > kMaxUnchargedChainLength ? keys : 0;
+  }
   // Returns table[key], or null if that is nil. `key` must be a string, or a number other than 0.
-  const Value* find(const Table& table, const Value& key) {
-    const Node* node = table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_nodes);
+  const Value* find_table_value(const Table& table, const Value& key) {
+    const HashNode* node = table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_nodes);
     std::size_t keys = 0;
     for (; node != nullptr && !(node->key.type == key.type && node->key.bits == key.bits); ++keys) {
       node = node->next;
     }
-    charge_chain(keys);
+    add_hash_chain_cost(keys);
     return node != nullptr && node->value.type != LUA_TNIL ? &node->value : nullptr;
   }
-  const Value* metamethod(const Value& value, const Header* name) {
+  const Value* find_metamethod(const Value& value, const GcHeader* name) {
     if (value.type != LUA_TTABLE && value.type != LUA_TSTRING) return nullptr;
-    const void* const metatable =
-        value.type == LUA_TTABLE ? table_of(value)->metatable : global_.metatables[LUA_TSTRING];
+    const void* const metatable = value.type == LUA_TTABLE ? as_table(value)->metatable
+                                                           : global_state_.metatables[LUA_TSTRING];
     if (metatable == nullptr) return nullptr;
-    return find(*static_cast<const Table*>(metatable), {{.object = name}, LUA_TSTRING});
+    return find_table_value(*static_cast<const Table*>(metatable), {{.object = name}, LUA_TSTRING});
   }
 
-  const Global& global_;
+  const GlobalState& global_state_;
   // The cost counted so far, in simple Lua instructions.
   std::uint64_t steps_ = 0;
 };
@@ -121,23 +124,26 @@ class LookupCostCounter {
 // Only the instruction hook may call this function.
 [[nodiscard]] inline std::uint64_t metatable_and_length_steps(lua_State* lua) {
   const Frame frame(lua);
-  const Instruction current = frame.current();
+  const Instruction current = frame.current_instruction();
   const unsigned opcode = current.opcode();
   LookupCostCounter lookups(lua);
   const auto find_metamethods = [&](const Value& value) {
-    if (value.type == LUA_TTABLE) lookups.find_metamethods(value);
+    if (value.type == LUA_TTABLE) lookups.add_metamethod_lookup_cost(value);
   };
   if (opcode == kGetTable || opcode == kSelf) {
-    lookups.find_inherited_key(frame.in_register(current.b()), frame.operand(current.c()), false);
+    lookups.add_inherited_lookup_cost(frame.register_value(current.b()), frame.operand(current.c()),
+                                      false);
   } else if (opcode == kSetTable) {
-    lookups.find_inherited_key(frame.in_register(current.a()), frame.operand(current.b()), true);
+    lookups.add_inherited_lookup_cost(frame.register_value(current.a()), frame.operand(current.b()),
+                                      true);
   } else if (opcode == kGetGlobal || opcode == kSetGlobal) {
-    lookups.find_inherited_key(frame.globals_value(), frame.constant(current.bx()),
-                               opcode == kSetGlobal);
+    lookups.add_inherited_lookup_cost(frame.globals_as_value(), frame.constant(current.bx()),
+                                      opcode == kSetGlobal);
   } else if (opcode == kLength) {
-    if (const Table* table = table_of(frame.in_register(current.b()))) lookups.find_end(*table);
+    if (const Table* table = as_table(frame.register_value(current.b())))
+      lookups.add_length_operator_cost(*table);
   } else if (opcode == kCall || opcode == kTailCall) {
-    find_metamethods(frame.in_register(current.a()));
+    find_metamethods(frame.register_value(current.a()));
   } else if ((opcode >= kAdd && opcode <= kMinus) || opcode == kConcat ||
              (opcode >= kEqual && opcode <= kLessOrEqual)) {
     find_metamethods(frame.operand(current.b()));
@@ -150,24 +156,24 @@ class LookupCostCounter {
 
 // Returns the table that Lua is rehashing right now, or null. That table is recognized by its
 // `last_free`, which has moved below its first node.
-[[nodiscard]] inline const Table* growing_table(lua_State* lua) {
+[[nodiscard]] inline const Table* table_being_rehashed(lua_State* lua) {
   const Table* found = nullptr;
   const auto check_table = [&](const Table& table) {
     if (table.last_free < static_cast<const void*>(table.nodes)) found = &table;
   };
   const Frame frame(lua);
-  if (!frame.has_instruction()) {
+  if (!frame.has_current_instruction()) {
     // Search the top of the stack, where C functions and Lua's compiler keep the table they fill.
     constexpr std::ptrdiff_t kSearchedSlots = 8;
     const Thread& thread = *reinterpret_cast<const Thread*>(lua);
     for (std::ptrdiff_t i = 1; i <= std::min(kSearchedSlots, thread.top - thread.base); ++i) {
-      if (const Table* table = table_of(thread.top[-i])) check_table(*table);
+      if (const Table* table = as_table(thread.top[-i])) check_table(*table);
     }
-  } else if (frame.current().opcode() == kSetTable) {
-    LookupCostCounter(lua).walk_metatables(frame.in_register(frame.current().a()), true,
-                                           check_table);
-  } else if (frame.current().opcode() == kSetGlobal) {
-    LookupCostCounter(lua).walk_metatables(frame.globals_value(), true, check_table);
+  } else if (frame.current_instruction().opcode() == kSetTable) {
+    LookupCostCounter(lua).walk_metatables(frame.register_value(frame.current_instruction().a()),
+                                           true, check_table);
+  } else if (frame.current_instruction().opcode() == kSetGlobal) {
+    LookupCostCounter(lua).walk_metatables(frame.globals_as_value(), true, check_table);
   }
   return found;
 }
@@ -178,11 +184,11 @@ class LookupCostCounter {
   std::vector<std::uint32_t> chain_lengths(nodes);
   std::uint64_t steps = 0;
   for (std::size_t i = 0; i < std::size_t{1} << table.header.log2_nodes; ++i) {
-    const Node& node = table.nodes[i];
+    const HashNode& node = table.nodes[i];
     if (node.value.type == LUA_TNIL) continue;
     const double number = node.key.type == LUA_TNUMBER ? node.key.number : 0;
     const bool moves_to_list =
-        number >= 1 && number <= table.list_size && number == static_cast<int>(number);
+        number >= 1 && number <= table.array_size && number == static_cast<int>(number);
     if (moves_to_list) continue;
     const std::uint32_t length = ++chain_lengths[bucket_of(node.key, nodes)];
     steps += length > kMaxUnchargedChainLength ? length : 0;

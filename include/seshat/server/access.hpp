@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/access.hpp - which clients and requests a node accepts, and which must wait.
 //
-//   accept  ──> refuses(client)?  -DENIED, closed                          (protected mode)
+//   accept  ──> is_denied_by_protected_mode(client)?  -DENIED, closed                          (protected mode)
 //   request ──> authenticated?    -NOAUTH                                  (requirepass, ACL)
 //           ──> permitted?        -NOPERM, and an entry of ACL LOG         (ACL SETUSER)
-//           ──> delays(write)?    it waits in the input until the pause ends   (CLIENT PAUSE)
+//           ──> is_command_paused(write)?    it waits in the input until the pause ends   (CLIENT PAUSE)
 //
 // client.requirepass is a password of the user "default". ACL SETUSER can add more of them, and
 // more users. Passwords are compared in constant time.
@@ -30,7 +30,7 @@ namespace seshat {
 
 // Returns the host of "host:port", without the brackets and zone of an IPv6 address. An IPv4
 // address that is mapped into IPv6 is returned as IPv4.
-[[nodiscard]] inline std::string_view peer_host(std::string_view address) {
+[[nodiscard]] inline std::string_view host_of_address(std::string_view address) {
   std::string_view host = address.substr(0, std::min(address.rfind(':'), address.size()));
   if (host.starts_with('[') && host.ends_with(']')) host = host.substr(1, host.size() - 2);
   host = host.substr(0, std::min(host.find('%'), host.size()));
@@ -43,8 +43,8 @@ namespace seshat {
 // packets from the network.
 [[nodiscard]] inline bool is_local_client(std::string_view address,
                                           std::string_view local_address) {
-  const std::string_view client = peer_host(address);
-  const std::string_view local_host = peer_host(local_address);
+  const std::string_view client = host_of_address(address);
+  const std::string_view local_host = host_of_address(local_address);
   const auto is_loopback = [](std::string_view host) {
     return host == "::1" || host.starts_with("127.");
   };
@@ -55,8 +55,8 @@ namespace seshat {
 using acl::kDefaultUser;
 
 // Error messages, worded as in Redis.
-inline constexpr std::string_view kNoAuthText = "NOAUTH Authentication required.";
-inline constexpr std::string_view kWrongPassText =
+inline constexpr std::string_view kNoAuthError = "NOAUTH Authentication required.";
+inline constexpr std::string_view kWrongPasswordError =
     "WRONGPASS invalid username-password pair or user is disabled.";
 // The error message of protected mode. It is Redis's message, adapted to Seshat's settings.
 inline constexpr std::string_view kProtectedModeError =
@@ -90,13 +90,13 @@ class AclLog {
   static constexpr std::size_t kMaxEntries = 128;  // Redis's default for acllog-max-len
 
   void add(Entry entry) {
-    ++counts_[entry.reason];
+    ++denial_counts_[entry.reason];
     // Truncate the strings that clients control. resize() would not free the excess memory.
     for (std::string* text : {&entry.object, &entry.user}) {
       if (text->size() > kMaxTextBytes) *text = text->substr(0, kMaxTextBytes);
     }
     const auto end = entries_.begin() +
-                     static_cast<std::ptrdiff_t>(std::min(kMaxComparedEntries, entries_.size()));
+                     static_cast<std::ptrdiff_t>(std::min(kDuplicateSearchDepth, entries_.size()));
     const auto duplicate = std::find_if(entries_.begin(), end, [&](const Entry& known) {
       return known.reason == entry.reason && known.context == entry.context &&
              known.object == entry.object && known.user == entry.user &&
@@ -115,23 +115,23 @@ class AclLog {
   // Returns the entries, newest first.
   [[nodiscard]] const std::deque<Entry>& entries() const { return entries_; }
   // Returns how many entries were added with this reason. clear() does not reset the count.
-  [[nodiscard]] std::uint64_t count(std::string_view reason) const {
-    const auto found = counts_.find(reason);
-    return found == counts_.end() ? 0 : found->second;
+  [[nodiscard]] std::uint64_t denial_count(std::string_view reason) const {
+    const auto found = denial_counts_.find(reason);
+    return found == denial_counts_.end() ? 0 : found->second;
   }
-  void reset_counts() { counts_.clear(); }
+  void reset_denial_counts() { denial_counts_.clear(); }
 
  private:
   // Equal ACL LOG entries are merged into one if they are at most this far apart.
   static constexpr std::uint64_t kMergeWindowMs = 60'000;
   // add() looks for a duplicate only among this many recent entries, so that it stays fast.
-  static constexpr std::size_t kMaxComparedEntries = 10;
+  static constexpr std::size_t kDuplicateSearchDepth = 10;
   // The texts of an entry are truncated to this length.
   static constexpr std::size_t kMaxTextBytes = 1024;
 
   std::deque<Entry> entries_;
   std::uint64_t next_id_ = 0;
-  std::map<std::string_view, std::uint64_t> counts_;  // number of denials for each reason
+  std::map<std::string_view, std::uint64_t> denial_counts_;  // number of denials for each reason
 };
 
 // Decides which clients and requests the node accepts or delays: protected mode, passwords, ACL
@@ -151,17 +151,17 @@ class AccessControl {
   // Returns whether new clients have to log in.
   [[nodiscard]] bool needs_password() const {
     const acl::User& user = users.default_account().user;
-    return !password.empty() || !user.has_no_password || !user.is_on;
+    return !password.empty() || !user.has_no_password || !user.is_enabled;
   }
   // Checks the password `given`, and returns the user's account. Returns null if the user does not
   // exist, is disabled, or has another password. If a user has no password, any is accepted, as in
   // Redis, so that clients that always send one can connect. The password is hashed even for an
   // unknown user, so that the timing does not reveal which names exist.
-  [[nodiscard]] const Account* log_in(std::string_view user, std::string_view given) const {
+  [[nodiscard]] const Account* authenticate(std::string_view user, std::string_view given) const {
     static const acl::User kNobody;
     const Account* account = users.find(user);
-    bool is_accepted = (account == nullptr ? kNobody : account->user).accepts(given);
-    if (account == nullptr || !account->user.is_on) return nullptr;
+    bool is_accepted = (account == nullptr ? kNobody : account->user).accepts_password(given);
+    if (account == nullptr || !account->user.is_enabled) return nullptr;
     if (user == kDefaultUser && !password.empty()) {
       const bool matches_acl_password = is_accepted && !account->user.has_no_password;
       is_accepted = constant_time_equals(given, password) || matches_acl_password;
@@ -169,27 +169,28 @@ class AccessControl {
     return is_accepted ? account : nullptr;
   }
   // Returns whether protected mode refuses this client.
-  [[nodiscard]] bool refuses(std::string_view address, std::string_view local_address) const {
+  [[nodiscard]] bool is_denied_by_protected_mode(std::string_view address,
+                                                 std::string_view local_address) const {
     return protected_mode && !needs_password() && !is_local_client(address, local_address);
   }
 
   // ---- CLIENT PAUSE
-  enum class Pause : std::uint8_t { kNone, kWrites, kAll };
+  enum class PauseMode : std::uint8_t { kNone, kWrites, kAll };
   // Pauses clients. If a pause is active, the stricter mode and the later end apply, as in Redis.
-  void pause(Pause what, std::uint64_t until_ms, std::uint64_t now_ms) {
+  void pause(PauseMode what, std::uint64_t until_ms, std::uint64_t now_ms) {
     if (is_paused() && paused_until_ms_ > now_ms) {
-      what = std::max(what, pause_);
+      what = std::max(what, pause_mode_);
       until_ms = std::max(until_ms, paused_until_ms_);
     }
-    pause_ = what;
+    pause_mode_ = what;
     paused_until_ms_ = until_ms;
   }
-  void unpause() { pause_ = Pause::kNone; }
-  [[nodiscard]] bool is_paused() const { return pause_ != Pause::kNone; }
+  void unpause() { pause_mode_ = PauseMode::kNone; }
+  [[nodiscard]] bool is_paused() const { return pause_mode_ != PauseMode::kNone; }
   [[nodiscard]] std::uint64_t paused_until_ms() const { return paused_until_ms_; }
   // Returns whether the current CLIENT PAUSE holds back a command.
-  [[nodiscard]] bool delays(bool is_write) const {
-    return pause_ == Pause::kAll || (pause_ == Pause::kWrites && is_write);
+  [[nodiscard]] bool is_command_paused(bool is_write) const {
+    return pause_mode_ == PauseMode::kAll || (pause_mode_ == PauseMode::kWrites && is_write);
   }
 
   // ---- Elections
@@ -198,7 +199,7 @@ class AccessControl {
   bool awaits_leader = false;
 
  private:
-  Pause pause_ = Pause::kNone;
+  PauseMode pause_mode_ = PauseMode::kNone;
   std::uint64_t paused_until_ms_ = 0;
 };
 

@@ -4,7 +4,7 @@
 //   INFO  a client requests flushall user=ops client=10.0.0.7:51234 database=0 arguments=ASYNC
 //
 // The node of the client writes the line when it executes the request, which may still fail. Each
-// command has its own message, so a flood of one can't hide another (Logger::limit_repeats).
+// command has its own message, so a flood of one can't hide another (Logger::enable_rate_limit).
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_AUDIT_HPP
@@ -49,21 +49,21 @@ inline std::string redacted_arguments(std::string_view name, Args args) {
 }  // namespace audit_detail
 
 // Logs the request if its command is an audited one. `args` is empty for a call from a script.
-inline void audit(const ServerControl& server, const Session& session, std::uint32_t database,
-                  const Command& command, Args args) {
+inline void log_if_audited(const ServerControl& server, const Session& session,
+                           std::uint32_t database, const Command& command, Args args) {
   constexpr auto kAuditedCommands = std::to_array<std::string_view>(
       {"flushall", "flushdb", "swapdb", "function|flush", "acl|setuser", "acl|deluser", "acl|load",
        "config|set", "seshat.sql", "seshat.backup", "sync"});
   // Subcommands of SESHAT.SQL and SESHAT.BACKUP that are not logged.
-  constexpr std::array kRoutineSubcommands = {"status", "users", "log", "backup",
-                                              "read",   "done",  "end"};
+  constexpr std::array kUnauditedSubcommands = {"status", "users", "log", "backup",
+                                                "read",   "done",  "end"};
   const std::string_view name = command.name;
   if (server.clients_log == nullptr ||
       (command.kind != CommandKind::kAdmin && std::ranges::count(kAuditedCommands, name) == 0))
     return;
   const bool has_subcommands =
       command.kind == CommandKind::kSql || command.kind == CommandKind::kBackup;
-  if (has_subcommands && std::ranges::count(kRoutineSubcommands, to_lower(args[1])) != 0) return;
+  if (has_subcommands && std::ranges::count(kUnauditedSubcommands, to_lower(args[1])) != 0) return;
   server.clients_log->info(
       "a client requests " + std::string(name),
       {{"user", session.user},
@@ -73,8 +73,8 @@ inline void audit(const ServerControl& server, const Session& session, std::uint
         args.empty() ? "(in a script)" : audit_detail::redacted_arguments(name, args)}});
 }
 
-// Returns whether audit() might log `command`. This cheap test rules out nearly all other commands.
-[[nodiscard]] inline bool may_be_audited(const Command& command) {
+// Returns whether log_if_audited() might log `command`. This cheap test rules out nearly all other commands.
+[[nodiscard]] inline bool is_audit_candidate(const Command& command) {
   return (command.flags & (kAdmin | kDangerous | kScripting)) != 0;
 }
 

@@ -37,7 +37,7 @@
 namespace seshat {
 
 // The reason why a blocked request ends without an element.
-enum class WaitEnd : std::uint8_t {
+enum class UnblockReason : std::uint8_t {
   kTimeout,
   kUnblocked,   // the client was unblocked with CLIENT UNBLOCK ... ERROR
   kRedirected,  // the client must be redirected, because another node leads now
@@ -52,7 +52,7 @@ class BlockedRequest {
   virtual void wake() = 0;
   // Stops waiting, and sends the client the reply for `why`, such as a timeout. Calls
   // BlockedClients::remove() before it returns.
-  virtual void give_up(WaitEnd why) = 0;
+  virtual void end_wait(UnblockReason why) = 0;
   [[nodiscard]] virtual std::uint64_t client_id() const = 0;
   // Returns whether only another node can serve the request now.
   [[nodiscard]] virtual bool must_redirect() const = 0;
@@ -65,11 +65,11 @@ struct AwaitedKeys {
   GroupId group;
   std::uint32_t database = 0;  // the database that the client has selected
   std::vector<std::string> keys;
-  std::optional<std::uint64_t> until_ms = {};  // deadline; nullopt: wait forever
+  std::optional<std::uint64_t> deadline_ms = {};  // deadline; nullopt: wait forever
   bool takes_elements = true;  // the command consumes elements (BLPOP, but not XREAD)
   // Requests that compete for the same elements have the same value here. The value differs between
   // data types and between consumer groups.
-  std::string shares_with = {};
+  std::string consumer_group = {};
   std::optional<std::string> destination = {};  // for BLMOVE: the key that gets the element
 };
 
@@ -99,29 +99,29 @@ class BlockedClients {
   void remove(Id id, std::string_view reply, bool may_have_missed_key_change);
   // Unblocks a request for the reason `why`. If the request is trying to get an element right now,
   // that attempt is not interrupted and may still succeed.
-  void end(Id id, WaitEnd why);
+  void unblock_request(Id id, UnblockReason why);
 
   // ---- Events
   // Wakes the next request that waits for `key`, right after a command that may add elements was
   // proposed. The command and the woken request are then committed together. If the woken request
   // is a BLMOVE, also wakes the next request that waits for its destination key, and so on.
-  void expect_elements(std::uint32_t database, std::string_view key) {
+  void wake_for_proposed_write(std::uint32_t database, std::string_view key) {
     if (requests_.empty()) return;
-    wake_one({database, std::string(key)});
-    wake_destinations();
+    wake_oldest_waiter({database, std::string(key)});
+    wake_destination_waiters();
   }
   // Ends the blocked request of a client. Returns false if the client has no blocked request.
-  bool unblock(std::uint64_t client_id, WaitEnd why);
+  bool unblock_client(std::uint64_t client_id, UnblockReason why);
   // Ends all waiting requests, and any that would start to wait later.
   void stop();
   // Wakes the requests whose keys gained elements, and handles timeouts and redirects. Call it in
   // each iteration of the event loop. Returns whether requests were retried, which gives the store
   // more work.
-  bool serve(ReplicatedStore& store, std::uint64_t now_ms);
+  bool run_wakeups_and_timeouts(ReplicatedStore& store, std::uint64_t now_ms);
 
   // ---- State
-  // Returns the time by which serve() must be called, or nullopt if no timeout or retry is pending.
-  [[nodiscard]] std::optional<std::uint64_t> due_ms() const {
+  // Returns the time by which run_wakeups_and_timeouts() must be called, or nullopt if no timeout or retry is pending.
+  [[nodiscard]] std::optional<std::uint64_t> next_deadline_ms() const {
     return deadlines_.empty() ? std::nullopt : std::optional(deadlines_.begin()->first);
   }
   // Returns the number of blocked requests, including those that are being retried right now.
@@ -139,11 +139,11 @@ class BlockedClients {
     // Whether one of the awaited keys changed while the request's attempt was in flight.
     bool has_key_changed = false;
     // If set, the request ends for this reason unless its attempt in flight gets an element.
-    std::optional<WaitEnd> end = {};
+    std::optional<UnblockReason> unblock_reason = {};
     std::uint64_t due_ms = 0;  // time of the next timeout or retry, as in deadlines_; 0: none
   };
   // The ids of the requests that wait for one key and are not being retried right now. The map key
-  // is the pair (`takes_elements`, `shares_with`) from AwaitedKeys.
+  // is the pair (`takes_elements`, `consumer_group`) from AwaitedKeys.
   using IdleRequests = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
   // Replaces the request's entry in deadlines_ with the time `ms`. If `ms` is 0, removes the entry.
@@ -161,40 +161,41 @@ class BlockedClients {
     const auto found = requests_.find(id);
     if (found != requests_.end()) start_attempt(id, std::optional(found->second.woken_for_key));
   }
-  void wake(const Key& key, std::uint64_t elements);
+  void wake_waiters(const Key& key, std::uint64_t elements);
   // Wakes the longest-waiting request for `key`, separately for each consumer group.
-  void wake_one(const Key& key);
+  void wake_oldest_waiter(const Key& key);
   // Retries all blocked requests that wait for keys of `group`.
-  void wake_all(GroupId group);
+  void wake_all_in_group(GroupId group);
   // Wakes the requests that are blocked on the destination list of a newly proposed BLMOVE. A woken
   // request may add another destination. The loop still ends, because a request with an attempt in
   // flight is not woken again.
-  void wake_destinations() {
+  void wake_destination_waiters() {
     while (!destination_keys_.empty()) {
-      for (const Key& key : std::exchange(destination_keys_, {})) wake_one(key);
+      for (const Key& key : std::exchange(destination_keys_, {})) wake_oldest_waiter(key);
     }
   }
   // Redirects the blocked requests of `group` that only another node can serve now. Skips requests
   // that are being retried.
-  void redirect(GroupId group);
+  void redirect_waiters(GroupId group);
   // Ends the requests that have timed out, and retries those whose retry is due.
-  void expire(std::uint64_t now_ms);
+  void handle_deadlines(std::uint64_t now_ms);
 
   std::map<Id, RequestState> requests_;  // all requests, oldest first
   std::map<Key, IdleRequests> idle_requests_by_key_;
   // The blocking requests whose command is being executed right now.
   std::set<Id> ids_in_flight_;
   std::set<std::pair<std::uint64_t, Id>> deadlines_;
-  // For each Raft group, whether this node redirected its clients at the last serve(). Index 0 is
+  // For each Raft group, whether this node redirected its clients at the last run_wakeups_and_timeouts(). Index 0 is
   // for clients that can't follow redirects (client.on_follower = "auto"), index 1 for the others.
   std::map<GroupId, std::array<bool, 2>> was_redirecting_by_group_;
-  // Retries and wake-ups that are deferred to serve(). Running them at once would be re-entrant,
+  // Retries and wake-ups that are deferred to run_wakeups_and_timeouts(). Running them at once would be re-entrant,
   // because a request may end while BlockedClients is calling it.
   std::vector<Id> ids_to_retry_;
   std::vector<Key> keys_to_wake_;
-  std::vector<Key> destination_keys_;  // destination keys of BLMOVEs; see wake_destinations()
+  std::vector<Key>
+      destination_keys_;  // destination keys of BLMOVEs; see wake_destination_waiters()
   Id last_id_ = 0;
-  // Whether a blocked request was woken since serve() last returned.
+  // Whether a blocked request was woken since run_wakeups_and_timeouts() last returned.
   bool has_started_attempt_ = false;
   bool is_stopping_ = false;
 };
@@ -207,7 +208,7 @@ namespace blocked_clients_detail {
 
 // Returns whether a reply holds an element of `key`. An array or map reply (BLPOP) names its key
 // first. A bulk reply (BLMOVE) comes from a command that waits for a single key.
-inline bool has_element_of(std::string_view reply, std::string_view key) {
+inline bool is_reply_for_key(std::string_view reply, std::string_view key) {
   const bool names_key = reply.starts_with('*') || reply.starts_with('%');
   while (reply.starts_with('*') || reply.starts_with('%')) {
     reply.remove_prefix(std::min(reply.find('\n'), reply.size() - 1) + 1);
@@ -228,7 +229,7 @@ inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKe
   ids_in_flight_.insert(id);
   RequestState& waiting =
       requests_.emplace(id, RequestState{&request, std::move(awaited)}).first->second;
-  if (waiting.awaited.until_ms) set_due_time(id, waiting, *waiting.awaited.until_ms);
+  if (waiting.awaited.deadline_ms) set_due_time(id, waiting, *waiting.awaited.deadline_ms);
   return id;
 }
 
@@ -239,7 +240,7 @@ inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& waiting,
   if (waiting.has_attempt_in_flight == has_attempt_in_flight) return;
   waiting.has_attempt_in_flight = has_attempt_in_flight;
   const AwaitedKeys& awaited = waiting.awaited;
-  const std::pair kind(awaited.takes_elements, awaited.shares_with);
+  const std::pair kind(awaited.takes_elements, awaited.consumer_group);
   if (!has_attempt_in_flight) {
     ids_in_flight_.erase(id);
     for (const std::string& key : awaited.keys)
@@ -260,8 +261,8 @@ inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& waiting,
 inline void BlockedClients::on_attempt_found_nothing(Id id, bool may_have_missed_key_change) {
   RequestState& waiting = requests_.at(id);
   set_attempt_in_flight(id, waiting, false);
-  if (is_stopping_ && !waiting.end) waiting.end = WaitEnd::kStopping;
-  if (waiting.end) return waiting.request->give_up(*waiting.end);
+  if (is_stopping_ && !waiting.unblock_reason) waiting.unblock_reason = UnblockReason::kStopping;
+  if (waiting.unblock_reason) return waiting.request->end_wait(*waiting.unblock_reason);
   if (std::exchange(waiting.has_key_changed, false) && may_have_missed_key_change) {
     ids_to_retry_.push_back(id);
   } else {
@@ -275,7 +276,7 @@ inline void BlockedClients::retry_at(Id id, std::uint64_t ms) {
   const auto found = requests_.find(id);
   if (found == requests_.end()) return;
   found->second.woken_for_key = std::move(woken_for_key);
-  const std::uint64_t until_ms = found->second.awaited.until_ms.value_or(ms);
+  const std::uint64_t until_ms = found->second.awaited.deadline_ms.value_or(ms);
   set_due_time(id, found->second, std::min(ms, until_ms));
 }
 
@@ -288,16 +289,16 @@ inline void BlockedClients::remove(Id id, std::string_view reply, bool may_have_
   ids_in_flight_.erase(id);
   if (!waiting.woken_for_key || !waiting.awaited.takes_elements) return;
   const bool has_taken =
-      blocked_clients_detail::has_element_of(reply, waiting.woken_for_key->second);
+      blocked_clients_detail::is_reply_for_key(reply, waiting.woken_for_key->second);
   if (has_taken && !(may_have_missed_key_change && waiting.has_key_changed)) return;
   keys_to_wake_.push_back(*std::move(waiting.woken_for_key));
 }
 
-inline void BlockedClients::end(Id id, WaitEnd why) {
+inline void BlockedClients::unblock_request(Id id, UnblockReason why) {
   const auto found = requests_.find(id);
   if (found == requests_.end()) return;
-  found->second.end = why;
-  if (!found->second.has_attempt_in_flight) found->second.request->give_up(why);
+  found->second.unblock_reason = why;
+  if (!found->second.has_attempt_in_flight) found->second.request->end_wait(why);
 }
 
 // ---- Waking requests ----------------------------------------------------------------------------
@@ -318,9 +319,9 @@ inline void BlockedClients::start_attempt(Id id, const std::optional<Key>& woken
   if (awaited.destination) destination_keys_.emplace_back(awaited.database, *awaited.destination);
 }
 
-inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
+inline void BlockedClients::wake_waiters(const Key& key, std::uint64_t elements) {
   // Counts the requests that were already woken for `key`. Requests that compete for the same
-  // elements (equal AwaitedKeys::shares_with) share one counter.
+  // elements (equal AwaitedKeys::consumer_group) share one counter.
   std::map<std::string, std::uint64_t> woken_counts;
   for (const Id id : ids_in_flight_) {
     RequestState& waiting = requests_.at(id);
@@ -328,7 +329,7 @@ inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
     const bool awaits = awaited.database == key.first &&
                         std::ranges::find(awaited.keys, key.second) != awaited.keys.end();
     waiting.has_key_changed = waiting.has_key_changed || awaits;
-    if (waiting.woken_for_key == key) ++woken_counts[awaited.shares_with];
+    if (waiting.woken_for_key == key) ++woken_counts[awaited.consumer_group];
   }
   const auto found = idle_requests_by_key_.find(key);
   if (found == idle_requests_by_key_.end()) return;
@@ -345,7 +346,7 @@ inline void BlockedClients::wake(const Key& key, std::uint64_t elements) {
 
 // Wakes the request that has waited longest to take an element from `key`. If there are several
 // independent sets of requests, such as consumer groups, wakes one request of each set.
-inline void BlockedClients::wake_one(const Key& key) {
+inline void BlockedClients::wake_oldest_waiter(const Key& key) {
   const auto found = idle_requests_by_key_.find(key);
   if (found == idle_requests_by_key_.end()) return;
   std::vector<Id> chosen;
@@ -355,7 +356,7 @@ inline void BlockedClients::wake_one(const Key& key) {
   for (const Id id : chosen) start_attempt(id, key);
 }
 
-inline void BlockedClients::wake_all(GroupId group) {
+inline void BlockedClients::wake_all_in_group(GroupId group) {
   std::vector<Id> ids;
   for (auto& [id, waiting] : requests_) {
     if (waiting.awaited.group != group) continue;
@@ -367,11 +368,11 @@ inline void BlockedClients::wake_all(GroupId group) {
 
 // ---- Ending requests ----------------------------------------------------------------------------
 
-inline bool BlockedClients::unblock(std::uint64_t client_id, WaitEnd why) {
+inline bool BlockedClients::unblock_client(std::uint64_t client_id, UnblockReason why) {
   const auto found = std::ranges::find_if(
       requests_, [&](const auto& entry) { return entry.second.request->client_id() == client_id; });
   if (found == requests_.end()) return false;
-  end(found->first, why);
+  unblock_request(found->first, why);
   return true;
 }
 
@@ -380,43 +381,45 @@ inline void BlockedClients::stop() {
   std::vector<Id> ids;
   ids.reserve(requests_.size());
   for (const auto& [id, waiting] : requests_) ids.push_back(id);
-  for (const Id id : ids) end(id, WaitEnd::kStopping);
+  for (const Id id : ids) unblock_request(id, UnblockReason::kStopping);
 }
 
-inline void BlockedClients::redirect(GroupId group) {
+inline void BlockedClients::redirect_waiters(GroupId group) {
   std::vector<Id> ids;
   for (const auto& [id, waiting] : requests_) {
     const bool is_idle = waiting.awaited.group == group && !waiting.has_attempt_in_flight;
     if (is_idle && waiting.request->must_redirect()) ids.push_back(id);
   }
-  for (const Id id : ids) end(id, WaitEnd::kRedirected);
+  for (const Id id : ids) unblock_request(id, UnblockReason::kRedirected);
 }
 
-inline void BlockedClients::expire(std::uint64_t now_ms) {
+inline void BlockedClients::handle_deadlines(std::uint64_t now_ms) {
   while (!deadlines_.empty() && deadlines_.begin()->first <= now_ms) {
     const Id id = deadlines_.begin()->second;
     RequestState& waiting = requests_.at(id);
-    const std::optional<std::uint64_t> until_ms = waiting.awaited.until_ms;
+    const std::optional<std::uint64_t> until_ms = waiting.awaited.deadline_ms;
     const bool has_timed_out = until_ms && *until_ms <= now_ms;
     set_due_time(id, waiting, has_timed_out ? 0 : until_ms.value_or(0));
-    has_timed_out ? end(id, WaitEnd::kTimeout) : repeat_attempt(id);
+    has_timed_out ? unblock_request(id, UnblockReason::kTimeout) : repeat_attempt(id);
   }
 }
 
-inline bool BlockedClients::serve(ReplicatedStore& store, std::uint64_t now_ms) {
+inline bool BlockedClients::run_wakeups_and_timeouts(ReplicatedStore& store, std::uint64_t now_ms) {
   for (auto& [group, before] : was_redirecting_by_group_) {
-    const std::array<bool, 2> now = {store.redirects(group, false), store.redirects(group, true)};
+    const std::array<bool, 2> now = {store.would_redirect_write(group, false),
+                                     store.would_redirect_write(group, true)};
     const bool is_new = (now[0] && !before[0]) || (now[1] && !before[1]);
     before = now;
-    if (is_new) redirect(group);
-    const GainedKeys gained = store.reports().take_gained_keys(group);
-    if (gained.has_all) wake_all(group);
-    for (const auto* entry : gained.in_fill_order()) wake(entry->first, entry->second.elements);
+    if (is_new) redirect_waiters(group);
+    const ReadyKeys gained = store.key_change_reports().take_ready_keys(group);
+    if (gained.all_keys_changed) wake_all_in_group(group);
+    for (const auto* entry : gained.sorted_by_fill_order())
+      wake_waiters(entry->first, entry->second.elements);
   }
   for (const Id id : std::exchange(ids_to_retry_, {})) repeat_attempt(id);
-  for (const Key& key : std::exchange(keys_to_wake_, {})) wake_one(key);
-  expire(now_ms);
-  wake_destinations();
+  for (const Key& key : std::exchange(keys_to_wake_, {})) wake_oldest_waiter(key);
+  handle_deadlines(now_ms);
+  wake_destination_waiters();
   return std::exchange(has_started_attempt_, false);
 }
 

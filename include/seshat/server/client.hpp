@@ -24,25 +24,25 @@
 namespace seshat {
 
 // Tracks one client's memory usage, and applies each change to the total for all clients.
-class CountedBytes {
+class ClientMemoryCounter {
  public:
   // Creates a counter that contributes to `total`. Only one thread at a time may change `total`;
   // any thread may read it.
-  explicit CountedBytes(std::atomic<std::uint64_t>& total) : total_(total) {}
-  ~CountedBytes() { set(0); }
-  CountedBytes(const CountedBytes&) = delete;
-  CountedBytes& operator=(const CountedBytes&) = delete;
+  explicit ClientMemoryCounter(std::atomic<std::uint64_t>& total) : all_clients_bytes_(total) {}
+  ~ClientMemoryCounter() { set(0); }
+  ClientMemoryCounter(const ClientMemoryCounter&) = delete;
+  ClientMemoryCounter& operator=(const ClientMemoryCounter&) = delete;
 
   void set(std::size_t size_bytes) {
-    const std::uint64_t others = total_.load(std::memory_order_relaxed) - size_bytes_;
+    const std::uint64_t others = all_clients_bytes_.load(std::memory_order_relaxed) - size_bytes_;
     size_bytes_ = size_bytes;
-    total_.store(others + size_bytes, std::memory_order_relaxed);
+    all_clients_bytes_.store(others + size_bytes, std::memory_order_relaxed);
   }
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
 
  private:
   // The shared byte counter, which includes `size_bytes_`.
-  std::atomic<std::uint64_t>& total_;
+  std::atomic<std::uint64_t>& all_clients_bytes_;
   std::size_t size_bytes_ = 0;
 };
 
@@ -70,7 +70,7 @@ struct Client final : ClientSocket {
   }
 
   // Recomputes `memory` from the sizes of the client's buffers.
-  void count_memory() {
+  void update_memory_usage() {
     if (!is_reading) input_bytes = input.size();
     if (!is_writing && !is_in_first_tls_read) send_buffer_bytes = send_buffer.capacity();
     // The buffers of a closed client are freed as soon as its last read and write have ended.
@@ -86,11 +86,11 @@ struct Client final : ClientSocket {
   void free_spare_memory() {
     if (!is_writing && !is_in_first_tls_read) std::string().swap(send_buffer);
     connection.release_spare_memory();
-    count_memory();
+    update_memory_usage();
   }
   // Returns whether the unsent output is above the hard limit, or has been above the soft limit for
   // too long.
-  [[nodiscard]] bool exceeds_limit(const OutputLimit& limit, std::uint64_t now_ms) {
+  [[nodiscard]] bool exceeds_output_limit(const OutputLimit& limit, std::uint64_t now_ms) {
     const std::uint64_t waiting_bytes = connection.output_bytes() + send_buffer_bytes +
                                         (shared_message ? shared_message->size() : 0);
     const bool is_over_soft = limit.soft_bytes != 0 && waiting_bytes > limit.soft_bytes;
@@ -108,33 +108,34 @@ struct Client final : ClientSocket {
     constexpr std::size_t kMaxOutputBytes = 4 << 20;
     const bool may_reallocate = tls && thread != nullptr;
     return is_writing && !may_reallocate && connection.output_bytes() >= kMaxOutputBytes &&
-           unconsumed().size() < kMaxInputBytes;
+           unconsumed_input().size() < kMaxInputBytes;
   }
   // Returns whether to keep reading from a blocked client (BLPOP), to notice if it disconnects. Its
   // next requests wait in the input buffer. With TLS on an I/O thread, a read may reallocate that
   // buffer, so reading stops once a request waits there; a disconnect is then noticed only after
   // the client is unblocked.
-  [[nodiscard]] bool watches_for_eof() const {
+  [[nodiscard]] bool should_read_while_blocked() const {
     const bool may_reallocate = tls && thread != nullptr;
-    return connection.is_blocked() && unconsumed().size() < (may_reallocate ? 1 : kMaxInputBytes);
+    return connection.is_blocked() &&
+           unconsumed_input().size() < (may_reallocate ? 1 : kMaxInputBytes);
   }
 
   // Prepares the input buffer for a read, and returns whether to start one. Returns false while the
   // client has too many requests in flight, so that TCP slows it down. After QUIT or a protocol
   // error, input is read and discarded: the client may send everything before it reads a reply.
-  [[nodiscard]] bool begin_read(bool saves_memory) {
+  [[nodiscard]] bool try_begin_read(bool saves_memory) {
     if (is_reading || is_closed || has_eof) return false;
-    const bool discards = is_lingering || connection.closing();
+    const bool discards = is_lingering || connection.is_closing();
     if (discards) input_begin = input_end;
-    if (!discards && !connection.may_consume() && !watches_for_eof()) return false;
-    if (saves_memory && unconsumed().empty()) shrink_input(*this);
-    make_room(*this);
+    if (!discards && !connection.can_process_input() && !should_read_while_blocked()) return false;
+    if (saves_memory && unconsumed_input().empty()) shrink_input(*this);
+    reserve_input_space(*this);
     input_bytes = input.size();
     is_reading = true;
     return true;
   }
   // Moves the connection's next output into `send_buffer` or `shared_message`, for sending.
-  void take_output(ServerStats& stats) {
+  void fill_send_buffer(ServerStats& stats) {
     shared_message = tls ? nullptr : connection.take_shared_output();
     if (shared_message) {
       send_buffer.clear();
@@ -146,25 +147,26 @@ struct Client final : ClientSocket {
     // A client that pools connections must get the EOF together with the last reply. Otherwise it
     // may send another request on this connection.
     half_close_after_write =
-        connection.closing() && connection.idle() && connection.output().empty();
+        connection.is_closing() && connection.is_idle() && connection.output().empty();
     stats.bytes_written += shared_message ? shared_message->size() : send_buffer.size();
-    ++stats.writes;
+    ++stats.socket_writes;
     if (thread != nullptr) ++stats.threaded_writes;
   }
   // Returns whether the input buffer or the socket has unprocessed bytes from the client.
   [[nodiscard]] bool has_input() const {
     asio::error_code ignored;
-    return !unconsumed().empty() || socket.available(ignored) != 0;
+    return !unconsumed_input().empty() || socket.available(ignored) != 0;
   }
   // Returns how long the client has been idle. Waiting for a reply or for Pub/Sub messages does not
   // count as idle, but failing to read replies does.
   [[nodiscard]] std::uint64_t idle_ms(std::uint64_t now_ms) {
-    if (connection.owes_reply() || connection.session().subscriber.has_any()) return 0;
+    if (connection.has_unanswered_request() || connection.session().subscriber.has_subscriptions())
+      return 0;
     const std::uint64_t total = total_sent_bytes.load(std::memory_order_relaxed);
     if (std::exchange(sent_bytes_at_idle_check, total) != total) last_io_ms = now_ms;
     return now_ms - std::min(last_io_ms, now_ms);
   }
-  void log_tls_problem(std::string_view what, ServerStats& stats, const Logger& logger) const {
+  void log_tls_error(std::string_view what, ServerStats& stats, const Logger& logger) const {
     const bool in_handshake = !tls->is_established();
     if (in_handshake) ++stats.tls_handshakes_failed;
     logger.warn(
@@ -173,7 +175,7 @@ struct Client final : ClientSocket {
   }
 
   Connection connection;
-  CountedBytes memory;  // memory usage, without messages that are shared with other clients
+  ClientMemoryCounter memory;  // memory usage, without messages that are shared with other clients
   // The cached sizes of the buffers `input` and `send_buffer`. The buffers themselves must not be
   // accessed while a read or write is in flight.
   std::size_t input_bytes = 0;
@@ -184,11 +186,11 @@ struct Client final : ClientSocket {
   // Whether a TLS client's first read is in flight. That read performs the handshake, and so also
   // uses the buffer `send_buffer`.
   bool is_in_first_tls_read = false;
-  bool is_queued = false;         // the client is served at the end of this loop iteration
-  bool is_delayed = false;        // requests wait because too many replies are unsent
-  bool is_refused = false;        // the client gets an error in place of its first reply
-  bool awaits_admission = false;  // not logged in yet; listed in Clients::unauthenticated_
-  bool has_eof = false;           // the client sends nothing more, but may still read
+  bool is_service_scheduled = false;  // the client is served at the end of this loop iteration
+  bool is_delayed_by_output = false;  // requests wait because too many replies are unsent
+  bool is_refused = false;            // the client gets an error in place of its first reply
+  bool awaits_admission = false;      // not logged in yet; listed in Clients::unauthenticated_
+  bool has_eof = false;               // the client sends nothing more, but may still read
   bool is_lingering = false;  // all replies are sent; the node waits for the client to disconnect
   bool is_closed = false;
   std::uint64_t close_deadline_ms = 0;  // deadline for closing the connection; 0: none
@@ -211,11 +213,11 @@ using ClientPtr = std::shared_ptr<Client>;
   limits.max_transaction_size_bytes = std::max<std::uint64_t>(
       kv::max_transaction_size(limits.max_value_size_bytes), limits.max_request_size_bytes / 2 * 3);
   limits.max_memory_bytes =
-      write_memory_bytes(config.storage.memory_mb, config.limits.max_memory_per_write_mb);
+      max_write_memory_bytes(config.storage.memory_mb, config.limits.max_memory_per_write_mb);
   limits.max_steps_per_read = std::max(kMinReadStepLimit, config.limits.max_steps_per_write / 4);
   limits.max_retry_ms = config.limits.request_timeout_secs * 1000;
   limits.databases =
-      std::min(static_cast<std::uint32_t>(config.client.databases), routing.databases());
+      std::min(static_cast<std::uint32_t>(config.client.databases), routing.database_count());
   return limits;
 }
 
@@ -230,12 +232,12 @@ inline void append_clients_info(const HashMap<std::uint64_t, ClientPtr>& clients
     output_bytes =
         std::max(output_bytes, client->send_buffer_bytes + client->connection.output_bytes());
   }
-  node_info::line(out, "connected_clients", clients.size());
-  node_info::line(out, "maxclients", max_clients);
-  node_info::line(out, "client_recent_max_input_buffer", input_bytes);
-  node_info::line(out, "client_recent_max_output_buffer", output_bytes);
-  node_info::line(out, "blocked_clients", blocked);
-  node_info::line(out, "tracking_clients", server.tracked_keys.clients().size());
+  node_info::append_field(out, "connected_clients", clients.size());
+  node_info::append_field(out, "maxclients", max_clients);
+  node_info::append_field(out, "client_recent_max_input_buffer", input_bytes);
+  node_info::append_field(out, "client_recent_max_output_buffer", output_bytes);
+  node_info::append_field(out, "blocked_clients", blocked);
+  node_info::append_field(out, "tracking_clients", server.tracked_keys.clients().size());
 }
 
 }  // namespace seshat

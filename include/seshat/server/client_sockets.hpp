@@ -2,7 +2,7 @@
 // seshat/server/client_sockets.hpp - accepts clients, and reads and writes their sockets, with and
 // without TLS.
 //
-//   read(client), write(client) ──> ClientSockets ──> take(): completed reads and writes
+//   read(client), write(client) ──> ClientSockets ──> poll_events(): completed reads and writes
 //
 // A ClientSocket is a socket with its buffers. ClientSockets belongs to one event loop: it reads
 // and writes when the system says that a socket is ready, and reports each end as a SocketEvent.
@@ -46,17 +46,17 @@ namespace seshat {
 struct ClientListener {
   explicit ClientListener(asio::io_context& io) : acceptor(io), spare_socket_(io) {}
 
-  // Binds to the address. Clients can connect only after open(). `key` names the setting that holds
+  // Binds to the address. Clients can connect only after start_listening(). `key` names the setting that holds
   // the address, for error messages.
   [[nodiscard]] Result<void> bind(const std::string& host, std::uint64_t port,
                                   const std::string& key);
   // Starts listening on the bound socket. Does nothing if no socket is bound.
-  [[nodiscard]] Result<void> open() {
+  [[nodiscard]] Result<void> start_listening() {
     asio::error_code error;
     if (!acceptor.is_open()) return {};
     reserve_descriptor();
     acceptor.listen(asio::socket_base::max_listen_connections, error);
-    return result(error);
+    return to_listen_result(error);
   }
 
   // Accepts the next client without waiting, and creates its socket in `context`.
@@ -66,7 +66,7 @@ struct ClientListener {
     return socket;
   }
   // Returns whether accept() failed only because no client is waiting any more.
-  [[nodiscard]] static bool is_client_gone(const asio::error_code& error) {
+  [[nodiscard]] static bool is_no_client_waiting(const asio::error_code& error) {
     return error == asio::error::would_block || error == asio::error::connection_aborted;
   }
   [[nodiscard]] static bool is_out_of_descriptors(const asio::error_code& error) {
@@ -75,7 +75,7 @@ struct ClientListener {
   }
   // Accepts the next client, sends it `text` and disconnects it. Works even if the process has no
   // file descriptor left, so that the client does not hang. Returns false if accepting failed.
-  [[nodiscard]] bool refuse_next(std::string_view text) {
+  [[nodiscard]] bool refuse_next_client(std::string_view text) {
     asio::error_code error;
     spare_socket_.close(error);
     acceptor.accept(spare_socket_, error);
@@ -89,13 +89,13 @@ struct ClientListener {
   asio::ip::tcp::acceptor acceptor;
   bool is_accepting = false;
   // The setting's name and value, such as "node.client_addr 127.0.0.1:6379", for error messages.
-  std::string setting;
+  std::string address_description;
 
  private:
   // Converts the error code of a listening operation to a Result with advice for the operator.
-  [[nodiscard]] Result<void> result(const asio::error_code& error) const {
+  [[nodiscard]] Result<void> to_listen_result(const asio::error_code& error) const {
     if (!error) return {};
-    return Error{"can't listen on " + setting + ": " + error.message() +
+    return Error{"can't listen on " + address_description + ": " + error.message() +
                  "; choose another address, or stop the program that uses it"};
   }
   void reserve_descriptor() {
@@ -103,7 +103,7 @@ struct ClientListener {
     spare_socket_.open(asio::ip::tcp::v4(), ignored);
   }
 
-  asio::ip::tcp::socket spare_socket_;  // reserves a file descriptor for refuse_next()
+  asio::ip::tcp::socket spare_socket_;  // reserves a file descriptor for refuse_next_client()
 };
 
 class IoThread;  // server/io_threads.hpp
@@ -114,7 +114,7 @@ struct ClientSocket : WatchedSocket {
       : WatchedSocket(std::move(accepted)), thread(owner) {}
 
   // Returns the input bytes that were read from the socket but not consumed yet.
-  [[nodiscard]] std::string_view unconsumed() const {
+  [[nodiscard]] std::string_view unconsumed_input() const {
     return {input.data() + input_begin, input_end - input_begin};
   }
 
@@ -140,19 +140,19 @@ struct ClientSocket : WatchedSocket {
       false;                      // the socket may have more bytes even after a short read
   bool is_read_pending = false;   // a read is in flight
   bool is_write_pending = false;  // a write is in flight
-  bool is_half_closed = false;    // ClientSockets::finish() has shut down the sending side
+  bool is_half_closed = false;    // ClientSockets::half_close() has shut down the sending side
   bool in_handshake = false;      // the write in flight is part of the TLS handshake
 };
 
 // Makes room in the input buffer for a read. Keeps unconsumed bytes, such as a partial request.
-void make_room(ClientSocket& client);
+void reserve_input_space(ClientSocket& client);
 // Shrinks the input buffer to its initial size. All input must have been consumed.
 void shrink_input(ClientSocket& client);
 
 // A completed read, write or close.
 struct SocketEvent {
-  enum class What : std::uint8_t { kRead, kWritten, kClosed };
-  What what = What::kRead;
+  enum class Kind : std::uint8_t { kRead, kWritten, kClosed };
+  Kind kind = Kind::kRead;
   std::shared_ptr<ClientSocket> client;
   asio::error_code error = {};
   std::size_t size_bytes = 0;  // number of bytes read; only for read events
@@ -162,63 +162,63 @@ struct SocketEvent {
 // as a SocketEvent.
 class ClientSockets {
  public:
-  // Attaches to the event loop's context `io`. The loop is woken whenever take() has I/O to do.
-  explicit ClientSockets(asio::io_context& io) : watch_(io) {}
+  // Attaches to the event loop's context `io`. The loop is woken whenever poll_events() has I/O to do.
+  explicit ClientSockets(asio::io_context& io) : socket_poller_(io) {}
 
   // Returns the io_context in which to create accepted sockets. The sockets must be non-blocking.
-  [[nodiscard]] asio::io_context& context() { return watch_.context(); }
+  [[nodiscard]] asio::io_context& io_context() { return socket_poller_.context(); }
 
-  // Starts a read into the client's input buffer; call make_room() first. take() returns a read
+  // Starts a read into the client's input buffer; call reserve_input_space() first. poll_events() returns a read
   // event when bytes have arrived at input_end, or when the read has failed. After a TLS protocol
   // error, the event's error is invalid_argument, and tls->problem() has the details.
   void read(ClientSocket& client);
   // Sends the client's output (`send_buffer` or `shared_message`). Returns true if the write has already
-  // completed, or has failed with `error`. Otherwise take() returns an event when the write ends.
+  // completed, or has failed with `error`. Otherwise poll_events() returns an event when the write ends.
   [[nodiscard]] bool write(ClientSocket& client, asio::error_code& error);
   // Shuts down the sending side of the connection. The client can still send.
-  void finish(ClientSocket& client);
+  void half_close(ClientSocket& client);
   // Closes the socket. A read or write in flight ends with an error.
   void close(ClientSocket& client);
 
   // Performs the reads and writes that are possible now, and appends the completed ones to
   // `events`.
-  void take(std::vector<SocketEvent>& events);
-  // Returns whether take() has queued reads or events to process. Check it before blocking, because
+  void poll_events(std::vector<SocketEvent>& events);
+  // Returns whether poll_events() has queued reads or events to process. Check it before blocking, because
   // queued work might not wake the event loop.
   [[nodiscard]] bool has_pending_work() const {
     return !readable_sockets_.empty() || !completed_events_.empty();
   }
   // Returns the object that polls the sockets for readiness.
-  [[nodiscard]] const SocketWatch& watch() const { return watch_; }
-  // Queues an event for the next take() to return.
+  [[nodiscard]] const SocketWatch& socket_poller() const { return socket_poller_; }
+  // Queues an event for the next poll_events() to return.
   void add_event(SocketEvent event) { completed_events_.push_back(std::move(event)); }
 
  private:
-  // The maximum number of sockets in readable_sockets_ that one take() reads from.
-  static constexpr std::size_t kMaxReadsPerTake = 256;
+  // The maximum number of sockets in readable_sockets_ that one poll_events() reads from.
+  static constexpr std::size_t kMaxReadsPerPoll = 256;
 
   // Reads from the client's socket once, if a read is pending.
   void continue_read(ClientSocket& client);
-  void handle_bytes(ClientSocket& client, std::size_t size);
+  void handle_received_bytes(ClientSocket& client, std::size_t size);
   void continue_handshake(ClientSocket& client);
   void continue_write(ClientSocket& client);
   // Registers the socket to be reported when it is ready. If that fails, ends the pending read or
   // write with the error.
-  void await(ClientSocket& client, SocketInterest what) {
-    const asio::error_code error = watch_.await(client, what);
+  void register_interest(ClientSocket& client, SocketInterest what) {
+    const asio::error_code error = socket_poller_.await(client, what);
     if (!error) return;
     what == SocketInterest::kReadable ? end_read(client, error) : end_write(client, error);
   }
-  // Completes the client's pending read, and queues an event with the result for take().
+  // Completes the client's pending read, and queues an event with the result for poll_events().
   void end_read(ClientSocket& client, const asio::error_code& error, std::size_t size = 0);
   // Completes a socket write: queues a kWritten event, or continues the TLS handshake.
   void end_write(ClientSocket& client, const asio::error_code& error);
 
   // Reports which sockets are ready for reading or writing.
-  SocketWatch watch_;
+  SocketWatch socket_poller_;
   std::vector<std::shared_ptr<ClientSocket>>
       readable_sockets_;  // sockets that can be read without waiting
-  // The sockets that take() is reading from. Swapped with `readable_sockets_`, to reuse the vectors' memory.
+  // The sockets that poll_events() is reading from. Swapped with `readable_sockets_`, to reuse the vectors' memory.
   std::vector<std::shared_ptr<ClientSocket>> sockets_being_read_;
   std::vector<SocketEvent> completed_events_;
 };
@@ -230,24 +230,24 @@ class ClientSockets {
 namespace client_sockets_detail {
 
 // Input buffers start small, because many clients send little. A buffer grows once it is filled.
-inline constexpr std::size_t kFirstReadSizeBytes = 1024;
-inline constexpr std::size_t kUsualReadSizeBytes = 16 * 1024;
+inline constexpr std::size_t kInitialInputBufferBytes = 1024;
+inline constexpr std::size_t kNormalInputBufferBytes = 16 * 1024;
 // Buffers larger than this are freed when they are empty.
-inline constexpr std::size_t kMaxKeptBufferSizeBytes = 64 * 1024;
+inline constexpr std::size_t kMaxRetainedBufferBytes = 64 * 1024;
 
 }  // namespace client_sockets_detail
 
-inline void make_room(ClientSocket& client) {
+inline void reserve_input_space(ClientSocket& client) {
   namespace detail = client_sockets_detail;
   const std::size_t size_bytes = client.input.size();
   const bool was_filled = size_bytes > 0 && client.input_end == size_bytes;
   if (client.input_begin == client.input_end) {
     client.input_begin = client.input_end = 0;
-    if (client.input.size() > detail::kMaxKeptBufferSizeBytes) client.input.resize(0);
+    if (client.input.size() > detail::kMaxRetainedBufferBytes) client.input.resize(0);
   }
-  if (client.input.empty()) client.input.resize(detail::kFirstReadSizeBytes);
-  if (was_filled && client.input.size() < detail::kUsualReadSizeBytes) {
-    client.input.resize(detail::kUsualReadSizeBytes);
+  if (client.input.empty()) client.input.resize(detail::kInitialInputBufferBytes);
+  if (was_filled && client.input.size() < detail::kNormalInputBufferBytes) {
+    client.input.resize(detail::kNormalInputBufferBytes);
   }
   if (client.input_end < client.input.size()) return;
   // The buffer is full: move the unconsumed bytes to the front, and grow it to at least twice their
@@ -260,12 +260,12 @@ inline void make_room(ClientSocket& client) {
 
 inline void shrink_input(ClientSocket& client) {
   client.input_begin = client.input_end = 0;
-  client.input.resize(client_sockets_detail::kFirstReadSizeBytes);
+  client.input.resize(client_sockets_detail::kInitialInputBufferBytes);
 }
 
 namespace client_sockets_detail {
 
-inline std::shared_ptr<ClientSocket> pointer_to(ClientSocket& client) {
+inline std::shared_ptr<ClientSocket> shared_ptr_to(ClientSocket& client) {
   return std::static_pointer_cast<ClientSocket>(client.shared_from_this());
 }
 
@@ -273,10 +273,10 @@ inline std::shared_ptr<ClientSocket> pointer_to(ClientSocket& client) {
 inline void end_tls(ClientSocket& client) {
   if (client.sent_bytes < client.send_buffer.size()) return;  // a TLS record is only partly sent
   client.tls->close();
-  if (client.tls->output().empty()) return;
+  if (client.tls->pending_output().empty()) return;
   asio::error_code ignored;
-  client.socket.write_some(asio::buffer(client.tls->output()), ignored);
-  client.tls->output().clear();
+  client.socket.write_some(asio::buffer(client.tls->pending_output()), ignored);
+  client.tls->pending_output().clear();
 }
 
 // Sends as much as the socket takes without blocking. Returns whether everything is sent.
@@ -288,7 +288,7 @@ inline bool send_some(ClientSocket& client, asio::error_code& error) {
   client.sent_bytes += size;
   client.total_sent_bytes.fetch_add(size, std::memory_order_relaxed);
   if (client.sent_bytes < bytes.size()) return false;
-  if (client.send_buffer.capacity() > kMaxKeptBufferSizeBytes) {
+  if (client.send_buffer.capacity() > kMaxRetainedBufferBytes) {
     std::string().swap(client.send_buffer);
     client.sent_bytes = 0;
   }
@@ -301,26 +301,27 @@ inline void ClientSockets::read(ClientSocket& client) {
   client.is_read_pending = true;
   // Do not wait for the socket if the previous read has already ended the TLS session.
   const bool has_ended = client.tls && client.tls->has_ended();
-  if (!client.is_readable && !has_ended) return await(client, SocketInterest::kReadable);
-  readable_sockets_.push_back(client_sockets_detail::pointer_to(client));
+  if (!client.is_readable && !has_ended)
+    return register_interest(client, SocketInterest::kReadable);
+  readable_sockets_.push_back(client_sockets_detail::shared_ptr_to(client));
 }
 
 inline bool ClientSockets::write(ClientSocket& client, asio::error_code& error) {
   client.sent_bytes = 0;
-  if (client.tls && !client.tls->seal(client.send_buffer)) {
+  if (client.tls && !client.tls->encrypt(client.send_buffer)) {
     error = asio::error::invalid_argument;
     client.sent_bytes = client.send_buffer.size();  // nothing was sent, and nothing will be
     return true;
   }
   const bool all_sent = client_sockets_detail::send_some(client, error);
-  if (all_sent && !error && client.half_close_after_write) finish(client);
+  if (all_sent && !error && client.half_close_after_write) half_close(client);
   if (all_sent || error) return true;
   client.is_write_pending = true;
-  await(client, SocketInterest::kWritable);
+  register_interest(client, SocketInterest::kWritable);
   return false;
 }
 
-inline void ClientSockets::finish(ClientSocket& client) {
+inline void ClientSockets::half_close(ClientSocket& client) {
   if (std::exchange(client.is_half_closed, true)) return;  // TLS fails if it is closed twice
   asio::error_code ignored;
   if (client.tls) client_sockets_detail::end_tls(client);
@@ -330,22 +331,22 @@ inline void ClientSockets::finish(ClientSocket& client) {
 inline void ClientSockets::close(ClientSocket& client) {
   asio::error_code ignored;
   if (client.tls) client_sockets_detail::end_tls(client);
-  watch_.forget(client);
+  socket_poller_.forget(client);
   client.socket.shutdown(asio::ip::tcp::socket::shutdown_both, ignored);
   client.socket.close(ignored);
   if (client.is_write_pending) end_write(client, asio::error::operation_aborted);
   if (client.is_read_pending) end_read(client, asio::error::operation_aborted);
 }
 
-inline void ClientSockets::take(std::vector<SocketEvent>& events) {
+inline void ClientSockets::poll_events(std::vector<SocketEvent>& events) {
   std::swap(readable_sockets_, sockets_being_read_);
-  const std::size_t count = std::min(sockets_being_read_.size(), kMaxReadsPerTake);
+  const std::size_t count = std::min(sockets_being_read_.size(), kMaxReadsPerPoll);
   for (std::size_t i = 0; i < count; ++i) continue_read(*sockets_being_read_[i]);
   readable_sockets_.insert(readable_sockets_.begin(),
                            sockets_being_read_.begin() + static_cast<std::ptrdiff_t>(count),
                            sockets_being_read_.end());
   sockets_being_read_.clear();
-  watch_.take([this](WatchedSocket& socket, const Readiness& now) {
+  socket_poller_.take([this](WatchedSocket& socket, const Readiness& now) {
     auto& client = static_cast<ClientSocket&>(socket);
     client.is_readable = client.is_readable || now.is_readable;
     client.is_readable_after_short_read = client.is_readable_after_short_read || now.may_have_more;
@@ -357,7 +358,7 @@ inline void ClientSockets::take(std::vector<SocketEvent>& events) {
   completed_events_.clear();
 }
 
-// Reads from the socket once. One read per take() keeps a busy client from starving the others.
+// Reads from the socket once. One read per poll_events() keeps a busy client from starving the others.
 inline void ClientSockets::continue_read(ClientSocket& client) {
   if (!client.is_read_pending || client.in_handshake) return;
   if (client.tls && client.tls->has_ended()) return end_read(client, asio::error::eof);
@@ -368,18 +369,18 @@ inline void ClientSockets::continue_read(ClientSocket& client) {
   const bool was_empty = error == asio::error::would_block;
   // A short read has usually drained the socket, and the kernel reports any bytes that come later.
   client.is_readable = !was_empty && (size == room || client.is_readable_after_short_read);
-  if (was_empty) return await(client, SocketInterest::kReadable);
-  error ? end_read(client, error) : handle_bytes(client, size);
+  if (was_empty) return register_interest(client, SocketInterest::kReadable);
+  error ? end_read(client, error) : handle_received_bytes(client, size);
 }
 
 // Handles `size` bytes that were just read at input_end. With TLS, decrypts them in place.
-inline void ClientSockets::handle_bytes(ClientSocket& client, std::size_t size) {
+inline void ClientSockets::handle_received_bytes(ClientSocket& client, std::size_t size) {
   if (!client.tls) return end_read(client, {}, size);
   using Status = tls::Session::Status;
   const bool was_established = client.tls->is_established();
   std::size_t end = client.input_end;
   const std::string_view sealed(client.input.data() + end, size);
-  const Status status = client.tls->open(sealed, client.input, end);
+  const Status status = client.tls->decrypt(sealed, client.input, end);
   const std::size_t decrypted_bytes = end - client.input_end;
   if (decrypted_bytes > 0) return end_read(client, {}, decrypted_bytes);
   if (status == Status::kClosed) return end_read(client, asio::error::eof);
@@ -391,8 +392,8 @@ inline void ClientSockets::handle_bytes(ClientSocket& client, std::size_t size) 
 // Sends the next message of the TLS handshake. The send buffer is free for that, because no request
 // has been read or answered yet.
 inline void ClientSockets::continue_handshake(ClientSocket& client) {
-  if (client.tls->output().empty()) return read(client);
-  std::swap(client.send_buffer, client.tls->output());
+  if (client.tls->pending_output().empty()) return read(client);
+  std::swap(client.send_buffer, client.tls->pending_output());
   client.sent_bytes = 0;
   client.is_write_pending = client.in_handshake = true;
   continue_write(client);
@@ -401,22 +402,22 @@ inline void ClientSockets::continue_handshake(ClientSocket& client) {
 inline void ClientSockets::continue_write(ClientSocket& client) {
   asio::error_code error;
   const bool all_sent = client_sockets_detail::send_some(client, error);
-  if (all_sent && !error && client.half_close_after_write) finish(client);
+  if (all_sent && !error && client.half_close_after_write) half_close(client);
   const bool has_ended = all_sent || error;
-  has_ended ? end_write(client, error) : await(client, SocketInterest::kWritable);
+  has_ended ? end_write(client, error) : register_interest(client, SocketInterest::kWritable);
 }
 
 inline void ClientSockets::end_read(ClientSocket& client, const asio::error_code& error,
                                     std::size_t size) {
   client.is_read_pending = false;
-  add_event({SocketEvent::What::kRead, client_sockets_detail::pointer_to(client), error, size});
+  add_event({SocketEvent::Kind::kRead, client_sockets_detail::shared_ptr_to(client), error, size});
 }
 
 inline void ClientSockets::end_write(ClientSocket& client, const asio::error_code& error) {
   client.is_write_pending = false;
   if (!std::exchange(client.in_handshake, false)) {
     return add_event(
-        {SocketEvent::What::kWritten, client_sockets_detail::pointer_to(client), error});
+        {SocketEvent::Kind::kWritten, client_sockets_detail::shared_ptr_to(client), error});
   }
   // This write was part of the TLS handshake, so resume the read that started the handshake.
   client.send_buffer.clear();
@@ -428,7 +429,7 @@ inline void ClientSockets::end_write(ClientSocket& client, const asio::error_cod
 inline Result<void> ClientListener::bind(const std::string& host, std::uint64_t port,
                                          const std::string& key) {
   using Tcp = asio::ip::tcp;
-  setting = key + " " + join_address(host, static_cast<std::uint16_t>(port));
+  address_description = key + " " + join_address(host, static_cast<std::uint16_t>(port));
   asio::error_code error;
   Tcp::resolver resolver(acceptor.get_executor());
   const auto found = resolver.resolve(host, std::to_string(port), Tcp::resolver::passive, error);
@@ -440,17 +441,18 @@ inline Result<void> ClientListener::bind(const std::string& host, std::uint64_t 
   // accept() must never wait, not even if the client has just disconnected.
   if (!error) acceptor.non_blocking(true, error);
   if (!error) acceptor.set_option(asio::socket_base::enable_connection_aborted(true), error);
-  return result(error);
+  return to_listen_result(error);
 }
 
 // The addresses of both ends of a connection.
-struct Addresses {
+struct ConnectionAddresses {
   std::string peer;
   std::string local;
 };
 
 // Returns the addresses of a connection, or nullopt if the client has already disconnected.
-[[nodiscard]] inline std::optional<Addresses> addresses_of(const asio::ip::tcp::socket& socket) {
+[[nodiscard]] inline std::optional<ConnectionAddresses> addresses_of(
+    const asio::ip::tcp::socket& socket) {
   const auto text = [](const asio::ip::tcp::endpoint& endpoint) {
     asio::ip::address address = endpoint.address();
     // Convert an IPv4-mapped address, which a dual-stack port reports, back to plain IPv4.
@@ -464,11 +466,11 @@ struct Addresses {
   if (error) return std::nullopt;
   const asio::ip::tcp::endpoint local = socket.local_endpoint(error);
   if (error) return std::nullopt;
-  return Addresses{text(peer), text(local)};
+  return ConnectionAddresses{text(peer), text(local)};
 }
 
 // Turns on TCP keepalive, so that the system detects dead clients. Redis does the same.
-inline void keep_alive(asio::ip::tcp::socket& socket) {
+inline void enable_tcp_keepalive(asio::ip::tcp::socket& socket) {
   asio::error_code ignored;
   socket.set_option(asio::socket_base::keep_alive(true), ignored);
 #if __has_include(<netinet/tcp.h>) && defined(TCP_KEEPIDLE)

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/clients.hpp - all clients of a node, from accept() to the end of their connections.
 //
-//   accept() ──> read ──> Connection::consume() ──> replies ──> write ──> linger() ──> close()
+//   accept() ──> read ──> Connection::execute_buffered_requests() ──> replies ──> write ──> begin_lingering_close() ──> close()
 //                 ^                                               │
 //                 └───────────────────────────────────────────────┘
 //
@@ -65,7 +65,7 @@
 namespace seshat {
 
 // Manages the connections of all Redis clients of a node, from accept() until they close.
-class Clients final : public ConnectionHost, private Invalidations::Host {
+class Clients final : public ConnectionHost, private InvalidationSender::Host {
  public:
   struct Environment {
     EventLoop& loop;
@@ -81,60 +81,61 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   Clients& operator=(const Clients&) = delete;
 
   // Applies the limits in `config` that can change while the node runs.
-  void use(const Config& config);
+  void apply_config(const Config& config);
   // Applies a new shard map. If the node's first map has several shards, disconnects all clients,
   // because they may have been given wrong information about databases and slots.
-  void use_map(const Config& config, bool is_first) {
+  void apply_shard_map(const Config& config, bool is_first) {
     limits_ = client_limits(config, store().routing());
-    if (!is_first || store().routing().has_one_owner()) return end_moved_subscriptions();
-    for (const ClientPtr& client : open_clients()) close(client);
+    if (!is_first || store().routing().is_unsharded_cluster()) return end_moved_subscriptions();
+    for (const ClientPtr& client : connected_clients()) close(client);
   }
   // Ends the SSUBSCRIBE subscriptions that another node must serve. Call it after a leader change.
   void end_moved_subscriptions() {
-    for (const ClientPtr& client : open_clients()) client->connection.end_moved_subscriptions();
+    for (const ClientPtr& client : connected_clients())
+      client->connection.end_moved_subscriptions();
   }
   // Updates each client's permissions from the current ACL rules of its user.
-  void renew_permissions();
+  void refresh_permissions();
 
   // ---- Iterations of the event loop
   void accept(ClientListener& listener, bool by_tls, asio::error_code& error);
   // Executes requests of the program that embeds the server.
-  void execute(std::string requests, InProcessClients::Answer answer) {
-    in_process_clients_.execute(std::move(requests), resp_limits_, std::move(answer));
+  void execute_in_process(std::string requests, InProcessClients::ReplyCallback answer) {
+    in_process_clients_.submit_requests(std::move(requests), resp_limits_, std::move(answer));
   }
   [[nodiscard]] RemoteReader& remote_reader() { return remote_reads_; }
-  void serve_sockets() { threads_.serve_sockets(); }
+  void process_socket_events() { io_threads_.serve_sockets(); }
   // Executes the buffered requests of the queued clients, and sends their replies.
   void serve();
   // Retries blocked requests and sends cache invalidations. Call it last in each loop iteration.
   void end_iteration();
   // Closes half-closed connections whose clients have not disconnected by their deadline.
-  void tick() {
+  void expire_lingering_clients() {
     while (!half_closed_clients_.empty() &&
            half_closed_clients_.front()->close_deadline_ms <= now_ms()) {
       close(ClientPtr(half_closed_clients_.front()));
     }
   }
   // Retries requests that wait for a pause to end, for room in the Raft log, or for other nodes.
-  void resume_paused();
+  void resume_paused_clients();
   // Sends a Pub/Sub message to the clients in `ids`. Returns how many of them get it.
-  std::size_t send_message(const PublishedMessage& message, const std::string* pattern,
-                           const Subscriptions::ClientIds& ids);
+  std::size_t send_to_subscribers(const PublishedMessage& message, const std::string* pattern,
+                                  const Subscriptions::ClientIds& ids);
 
   // ---- For commands; see ServerControl
   void for_each_session(const std::function<void(const Session&)>& visit) const {
-    std::vector<ClientPtr> clients = open_clients();
+    std::vector<ClientPtr> clients = connected_clients();
     std::ranges::sort(clients, {}, &Client::id);
     for (const ClientPtr& client : clients) visit(client->connection.session());
   }
   std::size_t kill_sessions(const std::function<bool(const Session&)>& matches, Session& self);
   bool unblock(std::uint64_t client_id, bool with_error) {
-    return blocked_clients_.unblock(client_id,
-                                    with_error ? WaitEnd::kUnblocked : WaitEnd::kTimeout);
+    return blocked_clients_.unblock_client(
+        client_id, with_error ? UnblockReason::kUnblocked : UnblockReason::kTimeout);
   }
   // Handles a change of CLIENT PAUSE: retries paused requests, and sets the timer that ends the
   // pause.
-  void pause_changed();
+  void on_pause_changed();
   // Appends the "clients" section of INFO.
   void append_info(std::string& out) const {
     append_clients_info(clients_, max_clients_, blocked_clients_.count(), environment_.control,
@@ -143,7 +144,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   [[nodiscard]] std::size_t max_clients() const { return max_clients_; }
   [[nodiscard]] std::size_t count() const { return clients_.size(); }
   [[nodiscard]] std::size_t blocked_count() const { return blocked_clients_.count(); }
-  [[nodiscard]] bool has_io_threads() const { return threads_.count() > 0; }
+  [[nodiscard]] bool has_io_threads() const { return io_threads_.count() > 0; }
 
   // Returns the memory usage of all clients. Any thread may call it.
   [[nodiscard]] std::uint64_t memory_bytes() const {
@@ -156,18 +157,18 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     is_stopping_ = true;
     idle_timer_.stop();
     blocked_clients_.stop();
-    resume_paused();
+    resume_paused_clients();
   }
   // Ends each connection with its next reply, or once the client has been idle for kShutdownIdleMs.
   // Closing at once could leave a client unsure of a request's outcome. During shutdown, call it on
   // each tick once the node has no work left.
-  void end_connections() {
-    is_ending_connections_ = true;
-    for (const ClientPtr& client : open_clients()) {
-      const bool has_requests = client->is_delayed || !client->connection.needs_input();
+  void drain_connections() {
+    is_draining_ = true;
+    for (const ClientPtr& client : connected_clients()) {
+      const bool has_requests = client->is_delayed_by_output || !client->connection.needs_input();
       if (has_requests || !is_idle_for_shutdown(*client)) continue;
-      client->connection.end_for_shutdown();
-      enqueue(client);
+      client->connection.close_for_shutdown();
+      add_to_serve_queue(client);
     }
   }
   // Returns whether all requests are answered, and all clients had time to read their replies.
@@ -175,15 +176,15 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
     const auto awaits_exit = [](const auto& entry) {
       const Client& client = *entry.second;
       const Connection& connection = client.connection;
-      return connection.session().awaits_exit && connection.idle() && !client.is_sending();
+      return connection.session().has_sent_shutdown && connection.is_idle() && !client.is_sending();
     };
     const auto has_left = [this](const ClientPtr& client) { return is_idle_for_shutdown(*client); };
     return std::ranges::all_of(clients_, awaits_exit) &&
-           std::ranges::all_of(half_closed_clients_, has_left) && in_process_clients_.idle();
+           std::ranges::all_of(half_closed_clients_, has_left) && in_process_clients_.is_idle();
   }
   // Stops the I/O threads. The event loop takes over their sockets.
   void stop_io_threads() {
-    threads_.stop();
+    io_threads_.stop();
     for (const auto& [id, client] : clients_) client->thread = nullptr;
     for (const ClientPtr& client : half_closed_clients_) client->thread = nullptr;
   }
@@ -194,14 +195,14 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   [[nodiscard]] const kv::Limits& limits() const override { return limits_; }
   void schedule_connection(std::uint64_t connection_id) override {
     const auto found = clients_.find(connection_id);
-    if (found != clients_.end()) enqueue(found->second);
+    if (found != clients_.end()) add_to_serve_queue(found->second);
   }
   [[nodiscard]] bool has_free_memory() const override {
     return max_memory_bytes_ == 0 || memory_bytes() <= max_memory_bytes_;
   }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return max_reply_bytes_; }
   // Applies the latest changes to the cluster's ACL users, and updates the clients' permissions.
-  void renew_users() override;
+  void reload_acl_users() override;
   [[nodiscard]] BlockedClients* blocked_clients() override { return &blocked_clients_; }
 
  private:
@@ -214,14 +215,14 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
   // Shutdown disconnects clients idle this long.
   static constexpr std::uint64_t kShutdownIdleMs = 200;
-  static constexpr std::string_view kMaxClientsText = "ERR max number of clients reached";
+  static constexpr std::string_view kMaxClientsError = "ERR max number of clients reached";
   static constexpr std::size_t kMaxReplyBytes = 256U << 20;
   // How long requests wait for the cluster's ACL users to arrive, once a leader is elected.
   static constexpr std::uint64_t kMaxWaitForUsersMs = 3000;
 
   // Accepting connections
-  void add(Tcp::socket socket, IoThread* thread, bool by_tls);
-  void refuse(Tcp::socket socket, IoThread* thread, Session session, std::string_view why);
+  void add_client(Tcp::socket socket, IoThread* thread, bool by_tls);
+  void refuse_client(Tcp::socket socket, IoThread* thread, Session session, std::string_view why);
   // Removes `client` from the set of unauthenticated connections, if it is in that set.
   void forget_unauthenticated(Client& client) {
     if (std::exchange(client.awaits_admission, false)) unauthenticated_.remove(client.id());
@@ -229,79 +230,79 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   // Starts a TLS session and its timeout; the first read performs the handshake. A refused client
   // must also send a request and read the error within this timeout.
   void start_handshake(const ClientPtr& client) {
-    client->tls = std::make_unique<tls::Session>(*environment_.credentials.clients);
+    client->tls = std::make_unique<tls::Session>(*environment_.credentials.client_tls_context);
     client->is_in_first_tls_read = true;
-    handshakes_.emplace_back(now_ms() + kHandshakeTimeoutMs, client->id());
-    if (handshakes_.size() == 1) schedule_handshake_check();
+    handshake_deadlines_.emplace_back(now_ms() + kHandshakeTimeoutMs, client->id());
+    if (handshake_deadlines_.size() == 1) schedule_handshake_check();
   }
   void schedule_handshake_check() {
-    handshake_timer_.start(environment_.loop.time_until(handshakes_.front().first),
-                           [this] { check_handshakes(); });
+    handshake_timer_.start(environment_.loop.time_until(handshake_deadlines_.front().first),
+                           [this] { expire_tls_handshakes(); });
   }
   // Disconnects clients whose TLS handshake has timed out, and schedules the next check.
-  void check_handshakes();
+  void expire_tls_handshakes();
 
   // Reading requests and sending replies
-  void handle(SocketEvent& event);
-  void read_next(const ClientPtr& client) {
+  void handle_socket_event(SocketEvent& event);
+  void start_next_read(const ClientPtr& client) {
     // If memory is scarce, shrink an empty input buffer to leave room for other clients' requests.
-    if (client->begin_read(max_memory_bytes_ != 0 && memory_bytes() > max_memory_bytes_ / 4))
-      threads_.read(client);
+    if (client->try_begin_read(max_memory_bytes_ != 0 && memory_bytes() > max_memory_bytes_ / 4))
+      io_threads_.read(client);
   }
   void handle_read(const ClientPtr& client, const asio::error_code& error, std::size_t size);
   // Completes a write that had to wait for the client, or was made by an I/O thread.
-  void handle_written(const ClientPtr& client, const asio::error_code& error) {
+  void handle_write_completion(const ClientPtr& client, const asio::error_code& error) {
     client->is_writing = false;
     client->shared_message.reset();
     if (error) return close_after_io_error(client);
-    enqueue(client);
+    add_to_serve_queue(client);
   }
   // Parses and executes the client's buffered requests, unless it has too much unsent output.
-  void consume(const ClientPtr& client) {
-    client->is_delayed = client->has_too_much_output();
-    if (!client->is_delayed) {
-      client->input_begin += client->connection.consume(client->unconsumed());
-      if (is_ending_connections_ && !client->has_input()) client->connection.end_for_shutdown();
+  void execute_buffered_requests(const ClientPtr& client) {
+    client->is_delayed_by_output = client->has_too_much_output();
+    if (!client->is_delayed_by_output) {
+      client->input_begin += client->connection.process_input(client->unconsumed_input());
+      if (is_draining_ && !client->has_input()) client->connection.close_for_shutdown();
     }
     if (client->awaits_admission && client->is_admitted()) forget_unauthenticated(*client);
-    check_memory(client);
+    enforce_memory_limits(client);
   }
   void serve(const ClientPtr& client);
   void write_output(const ClientPtr& client);
   void send_monitor_output();
   // Queues `client` for the next serve(), unless it is queued already.
-  void enqueue(const ClientPtr& client) {
-    client->count_memory();  // count now: many large replies may pile up before serve()
-    if (std::exchange(client->is_queued, true)) return;
+  void add_to_serve_queue(const ClientPtr& client) {
+    client->update_memory_usage();  // count now: many large replies may pile up before serve()
+    if (std::exchange(client->is_service_scheduled, true)) return;
     serve_queue_.push_back(client);
   }
 
   // ---- Invalidations::Host
   [[nodiscard]] Connection* connection_of(std::uint64_t client) override {
     const auto found = clients_.find(client);
-    const bool is_gone = found == clients_.end() || found->second->connection.closing();
+    const bool is_gone = found == clients_.end() || found->second->connection.is_closing();
     return is_gone ? nullptr : &found->second->connection;
   }
   // Wraps `text` for sending to many clients, so that it counts only once in memory_bytes().
-  [[nodiscard]] SharedText shared(std::string text) override;
+  [[nodiscard]] SharedText make_shared_text(std::string text) override;
 
   // Closing connections
   [[nodiscard]] bool is_idle_for_shutdown(const Client& client) const {
     return now_ms() >= client.last_io_ms + kShutdownIdleMs;
   }
   // Half-closes a connection whose replies are all sent, and waits for the client to disconnect.
-  void linger(const ClientPtr& client);
+  void begin_lingering_close(const ClientPtr& client);
   // Closes a connection after a failed read or write, and logs the TLS error, if any.
   void close_after_io_error(const ClientPtr& client) {
-    const std::string problem = client->tls ? client->tls->problem() : std::string();
+    const std::string problem = client->tls ? client->tls->failure_reason() : std::string();
     if (!client->is_closed && !problem.empty())
-      client->log_tls_problem(problem, control().stats, environment_.logger);
+      client->log_tls_error(problem, control().stats, environment_.logger);
     close(client);
   }
   void close(const ClientPtr& client);
 
   // Enforcing memory limits and timeouts
-  void check_memory(const ClientPtr& client);
+  void enforce_memory_limits(const ClientPtr& client);
   void evict_largest_clients();
   void disconnect_for_memory(const ClientPtr& client, std::string_view limit) {
     environment_.control.record_client_eviction(client->connection.session(),
@@ -312,7 +313,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   [[nodiscard]] bool serve_blocked_clients();
 
   [[nodiscard]] std::uint64_t now_ms() const { return environment_.loop.now_ms(); }
-  [[nodiscard]] std::vector<ClientPtr> open_clients() const {
+  [[nodiscard]] std::vector<ClientPtr> connected_clients() const {
     std::vector<ClientPtr> clients;
     for (const auto& [id, client] : clients_) {
       if (!client->is_closed) clients.push_back(client);
@@ -321,7 +322,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   }
 
   const Environment environment_;
-  AccessControl& access_;
+  AccessControl& access_control_;
   kv::Limits limits_;
   resp::Limits resp_limits_;
   // Whether a client is disconnected, instead of getting an error, if it is unknown whether its
@@ -339,7 +340,7 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   OutputLimits output_limits_;
 
   std::atomic<std::uint64_t> memory_bytes_{0};
-  IoThreads threads_;
+  IoThreads io_threads_;
   HashMap<std::uint64_t, ClientPtr> clients_;  // all clients, by session id
   std::uint64_t next_id_ = 1;
   UnauthenticatedConnections unauthenticated_;  // clients that have not logged in yet
@@ -347,23 +348,23 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
   std::vector<ClientPtr> serve_batch_;          // clients that serve() is serving now
   std::deque<ClientPtr> half_closed_clients_;  // half-closed clients, oldest first; not in clients_
   // The deadline (in ms) and client id of each TLS handshake, oldest first.
-  std::deque<std::pair<std::uint64_t, std::uint64_t>> handshakes_;
+  std::deque<std::pair<std::uint64_t, std::uint64_t>> handshake_deadlines_;
 
   InProcessClients in_process_clients_{*this};
-  RemoteReads remote_reads_{*this};
+  RemoteReadExecutor remote_reads_{*this};
   BlockedClients blocked_clients_;
-  Invalidations invalidations_{environment_.control.tracked_keys, *this};
+  InvalidationSender invalidations_{environment_.control.tracked_keys, *this};
   std::optional<std::uint64_t> blocked_timer_deadline_ms_;
 
   LoopTimer handshake_timer_;
   LoopTimer pause_timer_;
   LoopTimer idle_timer_;
   // Wakes the event loop at the next deadline of a blocked request, such as BLPOP.
-  LoopTimer blocked_timer_;
+  LoopTimer blocked_request_timer_;
   bool is_stopping_ = false;
   // Whether the shutdown now closes each connection as soon as it has no more input.
-  bool is_ending_connections_ = false;
-  bool any_over_soft_limit_ = false;  // some client's output may be above its soft limit
+  bool is_draining_ = false;
+  bool is_soft_limit_exceeded_ = false;  // some client's output may be above its soft limit
 };
 
 // =================================================================================================
@@ -372,31 +373,31 @@ class Clients final : public ConnectionHost, private Invalidations::Host {
 
 inline Clients::Clients(Environment environment, const Config& config)
     : environment_(environment),
-      access_(environment.control.access),
-      max_lingering_clients_(file_shares(config).closing),
-      threads_(environment.loop, [this](SocketEvent& event) { handle(event); }),
+      access_control_(environment.control.access),
+      max_lingering_clients_(open_file_budget(config).closing_clients),
+      io_threads_(environment.loop, [this](SocketEvent& event) { handle_socket_event(event); }),
       handshake_timer_(environment.loop),
       pause_timer_(environment.loop),
       idle_timer_(environment.loop),
-      blocked_timer_(environment.loop) {
+      blocked_request_timer_(environment.loop) {
   closes_on_unknown_outcome_ =
-      config.client.on_unknown_outcome == Config::OnUnknownOutcome::kDisconnect;
+      config.client.on_unknown_outcome == Config::UnknownOutcomePolicy::kDisconnect;
   if (!environment_.store.has_cluster_users()) {
-    access_.users.begin_waiting(all_commands());
-    access_.awaits_users = true;
+    access_control_.users.restrict_until_loaded(all_commands());
+    access_control_.awaits_users = true;
   }
-  threads_.start(config.node.threads - 1);
+  io_threads_.start(config.node.threads - 1);
 }
 
 // Closes all sockets. The node is already destroyed, so no request may be executed any more.
 inline Clients::~Clients() {
-  threads_.stop_and_drop_events();
+  io_threads_.stop_and_drop_events();
   asio::error_code ignored;
   for (auto& [id, client] : clients_) client->socket.close(ignored);
   for (const ClientPtr& client : half_closed_clients_) client->socket.close(ignored);
 }
 
-inline void Clients::use(const Config& config) {
+inline void Clients::apply_config(const Config& config) {
   resp_limits_ = resp::Limits::for_size(config.limits.max_request_size_bytes);
   for (const auto& [id, client] : clients_) client->connection.set_limits(resp_limits_);
   limits_ = client_limits(config, store().routing());
@@ -409,38 +410,38 @@ inline void Clients::use(const Config& config) {
   for (const std::uint64_t limit : {max_memory_bytes_, output_limits_.normal.hard_bytes}) {
     if (limit != 0) max_reply_bytes_ = std::min<std::size_t>(max_reply_bytes_, limit / 2);
   }
-  renew_permissions();
+  refresh_permissions();
   schedule_idle_check();
 }
 
-inline void Clients::renew_users() {
-  const bool is_waiting = access_.users.is_waiting();
+inline void Clients::reload_acl_users() {
+  const bool is_waiting = access_control_.users.is_awaiting_cluster_users();
   const bool is_known = !is_waiting || environment_.store.has_cluster_users();
   ChangedUsers changed = environment_.store.take_changed_users();
   if (!changed.empty()) {
-    access_.users.apply(std::move(changed), all_commands());
-    renew_permissions();
+    access_control_.users.apply_cluster_changes(std::move(changed), all_commands());
+    refresh_permissions();
   }
   if (!is_waiting) return;
   if (is_known) {
-    access_.users.end_waiting();
-    for (const ClientPtr& client : open_clients()) client->connection.on_users_loaded();
+    access_control_.users.mark_cluster_users_loaded();
+    for (const ClientPtr& client : connected_clients()) client->connection.on_users_loaded();
   }
-  if (access_.awaits_leader || acl_wait_deadline_ms_ == 0) {
+  if (access_control_.awaits_leader || acl_wait_deadline_ms_ == 0) {
     acl_wait_deadline_ms_ = now_ms() + kMaxWaitForUsersMs;
   }
   const bool awaited =
-      std::exchange(access_.awaits_users, !is_known && now_ms() < acl_wait_deadline_ms_);
-  if (awaited && !access_.awaits_users) resume_paused();
+      std::exchange(access_control_.awaits_users, !is_known && now_ms() < acl_wait_deadline_ms_);
+  if (awaited && !access_control_.awaits_users) resume_paused_clients();
 }
 
-inline void Clients::renew_permissions() {
-  for (const ClientPtr& client : open_clients()) {
-    client->connection.renew_permissions();
+inline void Clients::refresh_permissions() {
+  for (const ClientPtr& client : connected_clients()) {
+    client->connection.refresh_permissions();
     if (client->is_admitted()) forget_unauthenticated(*client);
-    if (!client->connection.closing()) continue;
-    (void)blocked_clients_.unblock(client->id(), WaitEnd::kUnblocked);
-    enqueue(client);
+    if (!client->connection.is_closing()) continue;
+    (void)blocked_clients_.unblock_client(client->id(), UnblockReason::kUnblocked);
+    add_to_serve_queue(client);
   }
 }
 
@@ -450,33 +451,34 @@ inline void Clients::renew_permissions() {
 // before the client limit is reached, if the process's file limit was lowered or an embedding
 // program has opened many files.
 inline void Clients::accept(ClientListener& listener, bool by_tls, asio::error_code& error) {
-  IoThread* thread = threads_.thread_for_new_client(clients_.size());
-  Tcp::socket socket = listener.accept(threads_.context(thread), error);
-  if (!error) return add(std::move(socket), thread, by_tls);
+  IoThread* thread = io_threads_.thread_for_new_client(clients_.size());
+  Tcp::socket socket = listener.accept(io_threads_.context(thread), error);
+  if (!error) return add_client(std::move(socket), thread, by_tls);
   if (!ClientListener::is_out_of_descriptors(error)) return;
-  const std::string text = by_tls ? "" : "-" + std::string(kMaxClientsText) + "\r\n";
-  if (!listener.refuse_next(text)) return;
+  const std::string text = by_tls ? "" : "-" + std::string(kMaxClientsError) + "\r\n";
+  if (!listener.refuse_next_client(text)) return;
   ++environment_.control.stats.connections_rejected;
   environment_.logger.warn("refused a client", {{"reason", error.message()}});
   error.clear();
 }
 
-inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
+inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool by_tls) {
   ++environment_.control.stats.connections_received;
-  const std::optional<Addresses> addresses = addresses_of(socket);
+  const std::optional<ConnectionAddresses> addresses = addresses_of(socket);
   if (!addresses) return;  // the client has disconnected
   asio::error_code ignored;
   socket.non_blocking(true, ignored);
   socket.set_option(Tcp::no_delay(true), ignored);
-  keep_alive(socket);
+  enable_tcp_keepalive(socket);
   Session session;
   session.id = next_id_++;
   session.address = addresses->peer;
   session.local_address = addresses->local;
-  session.databases = limits_.databases;
+  session.database_count = limits_.databases;
   session.closes_on_unknown_outcome = closes_on_unknown_outcome_;
   session.connected_at_ms = session.last_active_ms = now_ms();
-  const bool is_denied = access_.refuses(session.address, session.local_address);
+  const bool is_denied =
+      access_control_.is_denied_by_protected_mode(session.address, session.local_address);
   const bool makes_room = clients_.size() >= max_clients_ && !is_denied;
   if (const auto id = makes_room ? unauthenticated_.next_to_close() : std::nullopt) {
     ++control().stats.connections_rejected;
@@ -488,13 +490,13 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
   const bool refused = too_many || is_denied;
   if (refused) ++environment_.control.stats.connections_rejected;
   if (refused && !by_tls) {
-    return refuse(std::move(socket), thread, std::move(session),
-                  too_many ? kMaxClientsText : kProtectedModeError);
+    return refuse_client(std::move(socket), thread, std::move(session),
+                         too_many ? kMaxClientsError : kProtectedModeError);
   }
   // With TLS, sending an error needs a handshake. If overloaded, just disconnect, as Redis does.
-  if (too_many || (refused && handshakes_.size() >= kMaxRefusedClientHandshakes)) return;
-  connection_commands::reset_to_default_user(session, access_);
-  session.by_tls = by_tls;
+  if (too_many || (refused && handshake_deadlines_.size() >= kMaxRefusedClientHandshakes)) return;
+  connection_commands::reset_to_default_user(session, access_control_);
+  session.uses_tls = by_tls;
   auto client = std::make_shared<Client>(std::move(socket), thread, *this, resp_limits_,
                                          std::move(session), memory_bytes_);
   client->last_io_ms = now_ms();
@@ -504,48 +506,48 @@ inline void Clients::add(Tcp::socket socket, IoThread* thread, bool by_tls) {
   if (by_tls) start_handshake(client);
   client->awaits_admission = !client->is_admitted();
   if (client->awaits_admission) {
-    unauthenticated_.add(client->id(), peer_host(client->connection.session().address));
+    unauthenticated_.add(client->id(), host_of_address(client->connection.session().address));
   }
-  read_next(client);
+  start_next_read(client);
 }
 
 // Sends the error `why` and ends the connection without waiting for a request, as Redis does.
-inline void Clients::refuse(Tcp::socket socket, IoThread* thread, Session session,
-                            std::string_view why) {
+inline void Clients::refuse_client(Tcp::socket socket, IoThread* thread, Session session,
+                                   std::string_view why) {
   const std::string text = "-" + std::string(why) + "\r\n";
   asio::error_code error;
   socket.write_some(asio::buffer(text), error);
   if (error) return;
   if (thread != nullptr) thread->add_client();
-  linger(std::make_shared<Client>(std::move(socket), thread, *this, resp_limits_,
-                                  std::move(session), memory_bytes_));
+  begin_lingering_close(std::make_shared<Client>(std::move(socket), thread, *this, resp_limits_,
+                                                 std::move(session), memory_bytes_));
 }
 
-inline void Clients::check_handshakes() {
-  while (!handshakes_.empty()) {
-    const auto [due_ms, id] = handshakes_.front();
+inline void Clients::expire_tls_handshakes() {
+  while (!handshake_deadlines_.empty()) {
+    const auto [due_ms, id] = handshake_deadlines_.front();
     const auto found = clients_.find(id);
     const ClientPtr client = found == clients_.end() ? nullptr : found->second;
     const bool is_done =
         !client || client->is_closed || (client->tls->is_established() && !client->is_refused);
     if (!is_done && due_ms > now_ms()) return schedule_handshake_check();
     if (!is_done && !client->is_refused)
-      client->log_tls_problem("the handshake timed out", control().stats, environment_.logger);
+      client->log_tls_error("the handshake timed out", control().stats, environment_.logger);
     if (!is_done) close(client);
-    handshakes_.pop_front();
+    handshake_deadlines_.pop_front();
   }
 }
 
 // ---- Reading and executing ----------------------------------------------------------------------
 
-inline void Clients::handle(SocketEvent& event) {
+inline void Clients::handle_socket_event(SocketEvent& event) {
   const ClientPtr client = std::static_pointer_cast<Client>(std::move(event.client));
-  switch (event.what) {
-    case SocketEvent::What::kRead:
+  switch (event.kind) {
+    case SocketEvent::Kind::kRead:
       return handle_read(client, event.error, event.size_bytes);
-    case SocketEvent::What::kWritten:
-      return handle_written(client, event.error);
-    case SocketEvent::What::kClosed:
+    case SocketEvent::Kind::kWritten:
+      return handle_write_completion(client, event.error);
+    case SocketEvent::Kind::kClosed:
       return client->free_buffers();
   }
 }
@@ -557,18 +559,19 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
   // Keep the connection open after EOF, because a half-closed client still waits for replies.
   const bool needs_handshake = client->tls && !client->tls->is_established();
   client->has_eof = error == asio::error::eof && !needs_handshake;
-  if (client->has_eof) client->connection.input_ended();
+  if (client->has_eof) client->connection.on_input_eof();
   const bool lingers_too_long =
       !client->has_eof && client->close_deadline_ms != 0 && now_ms() > client->close_deadline_ms;
   if ((error && !client->has_eof) || lingers_too_long) return close_after_io_error(client);
-  if (client->is_lingering) return client->has_eof ? close(client) : read_next(client);
+  if (client->is_lingering) return client->has_eof ? close(client) : start_next_read(client);
   client->input_end += size;
   client->last_io_ms = now_ms();
   environment_.control.stats.bytes_read += size;
-  ++environment_.control.stats.reads;
+  ++environment_.control.stats.socket_reads;
   if (client->thread != nullptr) ++environment_.control.stats.threaded_reads;
-  client->is_refused ? client->connection.reject(kProtectedModeError) : consume(client);
-  enqueue(client);
+  client->is_refused ? client->connection.close_with_error(kProtectedModeError)
+                     : execute_buffered_requests(client);
+  add_to_serve_queue(client);
 }
 
 // ---- Replying -----------------------------------------------------------------------------------
@@ -576,94 +579,95 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
 // Retries blocked requests, such as BLPOP, and sets the timer for their next deadline. Returns
 // whether any request was retried.
 inline bool Clients::serve_blocked_clients() {
-  const bool has_tried = blocked_clients_.serve(environment_.store, now_ms());
-  if (const auto due_ms = blocked_clients_.due_ms(); due_ms != blocked_timer_deadline_ms_) {
+  const bool has_tried = blocked_clients_.run_wakeups_and_timeouts(environment_.store, now_ms());
+  if (const auto due_ms = blocked_clients_.next_deadline_ms();
+      due_ms != blocked_timer_deadline_ms_) {
     blocked_timer_deadline_ms_ = due_ms;
-    blocked_timer_.stop();
+    blocked_request_timer_.stop();
     if (due_ms) {
-      blocked_timer_.start(environment_.loop.time_until(*due_ms),
-                           [this] { blocked_timer_deadline_ms_.reset(); });
+      blocked_request_timer_.start(environment_.loop.time_until(*due_ms),
+                                   [this] { blocked_timer_deadline_ms_.reset(); });
     }
   }
   return has_tried;
 }
 
 inline void Clients::serve() {
-  renew_users();
+  reload_acl_users();
   (void)serve_blocked_clients();
-  invalidations_.serve(environment_.store);
+  invalidations_.send_pending(environment_.store);
   if (std::exchange(environment_.control.tracked_keys.awaits_key_change_reports, false))
-    resume_paused();
+    resume_paused_clients();
   in_process_clients_.serve();
   remote_reads_.free_answered_reads();
   std::swap(serve_queue_, serve_batch_);
   for (const ClientPtr& client : serve_batch_) serve(client);
   serve_batch_.clear();
-  if (environment_.control.monitor.is_on()) send_monitor_output();
-  threads_.submit_tasks();
+  if (environment_.control.monitor.has_watchers()) send_monitor_output();
+  io_threads_.submit_tasks();
 }
 
 inline void Clients::end_iteration() {
   const bool has_tried = serve_blocked_clients();
-  invalidations_.serve(environment_.store);
-  if (has_tried || !serve_queue_.empty()) environment_.loop.run_again();
+  invalidations_.send_pending(environment_.store);
+  if (has_tried || !serve_queue_.empty()) environment_.loop.schedule_iteration();
 }
 
 inline void Clients::serve(const ClientPtr& client) {
-  client->is_queued = false;
+  client->is_service_scheduled = false;
   if (client->is_closed) {
-    if (client->connection.idle()) clients_.erase(client->id());
+    if (client->connection.is_idle()) clients_.erase(client->id());
     return;
   }
   if (client->is_lingering) return;
   Connection& connection = client->connection;
-  if (client->is_delayed || !connection.needs_input()) consume(client);
+  if (client->is_delayed_by_output || !connection.needs_input()) execute_buffered_requests(client);
   if (!client->is_closed) write_output(client);
-  if (!client->is_closed) check_memory(client);
+  if (!client->is_closed) enforce_memory_limits(client);
   if (client->is_closed) return;
-  const bool is_closing = connection.closing();
+  const bool is_closing = connection.is_closing();
   if (is_closing && client->close_deadline_ms == 0) {
     client->close_deadline_ms = now_ms() + kLingerTimeoutMs;
   }
   const bool is_input_done = is_closing || (client->has_eof && connection.needs_input());
-  if (is_input_done && connection.idle() && !client->is_sending()) {
-    return client->has_eof ? close(client) : linger(client);
+  if (is_input_done && connection.is_idle() && !client->is_sending()) {
+    return client->has_eof ? close(client) : begin_lingering_close(client);
   }
-  if (!client->is_writing && !connection.output().empty()) enqueue(client);
-  const bool reads_more =
-      client->is_delayed || connection.needs_input() || client->watches_for_eof();
-  if (is_closing || reads_more) return read_next(client);
-  if (connection.may_consume()) enqueue(client);
+  if (!client->is_writing && !connection.output().empty()) add_to_serve_queue(client);
+  const bool reads_more = client->is_delayed_by_output || connection.needs_input() ||
+                          client->should_read_while_blocked();
+  if (is_closing || reads_more) return start_next_read(client);
+  if (connection.can_process_input()) add_to_serve_queue(client);
 }
 
 inline void Clients::write_output(const ClientPtr& client) {
   if (client->is_writing || client->connection.output().empty()) return;
-  client->take_output(environment_.control.stats);
+  client->fill_send_buffer(environment_.control.stats);
   asio::error_code error;
   client->is_writing = true;
-  client->is_writing = !threads_.write(client, error);
+  client->is_writing = !io_threads_.write(client, error);
   if (!client->is_writing) client->shared_message.reset();
   if (error) close_after_io_error(client);
 }
 
 // ---- Messages
 
-inline std::size_t Clients::send_message(const PublishedMessage& message,
-                                         const std::string* pattern,
-                                         const Subscriptions::ClientIds& ids) {
+inline std::size_t Clients::send_to_subscribers(const PublishedMessage& message,
+                                                const std::string* pattern,
+                                                const Subscriptions::ClientIds& ids) {
   std::size_t receivers = 0;
   std::array<SharedText, 2> texts;  // the message, encoded in RESP2 and in RESP3
   for (const std::uint64_t id : ids) {
     const auto found = clients_.find(id);
-    if (found == clients_.end() || found->second->connection.closing()) continue;
+    if (found == clients_.end() || found->second->connection.is_closing()) continue;
     Connection& connection = found->second->connection;
     const Session& session = connection.session();
-    if (message.by_tls && *message.by_tls != session.by_tls) continue;
+    if (message.tls_filter && *message.tls_filter != session.uses_tls) continue;
     const resp::Protocol protocol = session.protocol;
     SharedText& text = texts[protocol == resp::Protocol::kResp3 ? 1 : 0];
-    if (!text) text = shared(encode_message(message, pattern, protocol));
-    connection.send_message(text);
-    enqueue(found->second);
+    if (!text) text = make_shared_text(encode_message(message, pattern, protocol));
+    connection.send_push_message(text);
+    add_to_serve_queue(found->second);
     ++receivers;
   }
   environment_.control.stats.messages_delivered += receivers;
@@ -671,7 +675,7 @@ inline std::size_t Clients::send_message(const PublishedMessage& message,
 }
 
 // Wraps `text` so that memory_bytes_ counts it until it is freed. Only the event loop may free it.
-inline SharedText Clients::shared(std::string text) {
+inline SharedText Clients::make_shared_text(std::string text) {
   auto owned = std::make_unique<const std::string>(std::move(text));
   const std::size_t size_bytes = owned->capacity();
   memory_bytes_.fetch_add(size_bytes, std::memory_order_relaxed);
@@ -683,7 +687,7 @@ inline SharedText Clients::shared(std::string text) {
 
 // Sends new lines to MONITOR clients. Disconnects any that fall behind, to bound their memory.
 inline void Clients::send_monitor_output() {
-  constexpr std::size_t kMaxWaitingBytes = 8 << 20;
+  constexpr std::size_t kMaxMonitorBacklogBytes = 8 << 20;
   const std::string lines = environment_.control.monitor.take_lines();
   if (lines.empty()) return;
   std::erase_if(environment_.control.monitor.watchers, [&](std::uint64_t id) {
@@ -691,10 +695,10 @@ inline void Clients::send_monitor_output() {
     if (found == clients_.end()) return true;
     const ClientPtr client = found->second;
     const Connection& connection = client->connection;
-    if (connection.closing() || !connection.session().is_monitor) return true;
+    if (connection.is_closing() || !connection.session().is_monitor) return true;
     client->connection.send_monitor_output(lines);
-    enqueue(client);
-    if (client->memory.size_bytes() <= kMaxWaitingBytes) return false;
+    add_to_serve_queue(client);
+    if (client->memory.size_bytes() <= kMaxMonitorBacklogBytes) return false;
     ++environment_.control.stats.clients_over_output_limit;
     disconnect_for_memory(client, "8 MB for MONITOR");
     return true;
@@ -705,7 +709,7 @@ inline void Clients::send_monitor_output() {
 
 // Half-closes a connection whose replies are all sent, then reads and discards further input.
 // Closing with unread bytes would reset the connection, and the client could lose its last replies.
-inline void Clients::linger(const ClientPtr& client) {
+inline void Clients::begin_lingering_close(const ClientPtr& client) {
   forget_unauthenticated(*client);
   clients_.erase(client->id());
   if (half_closed_clients_.size() >= max_lingering_clients_)
@@ -713,8 +717,8 @@ inline void Clients::linger(const ClientPtr& client) {
   client->is_lingering = true;
   client->close_deadline_ms = now_ms() + kLingerTimeoutMs;
   half_closed_clients_.push_back(client);
-  threads_.finish(client);
-  read_next(client);
+  io_threads_.half_close(client);
+  start_next_read(client);
 }
 
 // Closes the socket. The client stays in clients_ while unanswered requests still refer to it.
@@ -722,22 +726,24 @@ inline void Clients::close(const ClientPtr& client) {
   if (client->is_closed) return;
   client->is_closed = true;
   forget_unauthenticated(*client);
-  client->connection.disconnected();
-  if (threads_.close(client)) client->free_buffers();
-  client->count_memory();
+  client->connection.on_disconnected();
+  if (io_threads_.close(client)) client->free_buffers();
+  client->update_memory_usage();
   if (client->is_lingering) std::erase(half_closed_clients_, client);
-  if (client->connection.idle()) clients_.erase(client->id());
+  if (client->connection.is_idle()) clients_.erase(client->id());
 }
 
 // ---- Limits -------------------------------------------------------------------------------------
 
-inline void Clients::check_memory(const ClientPtr& client) {
-  client->count_memory();
-  const bool is_pubsub = client->connection.session().subscriber.has_any();
-  if (client->exceeds_limit(is_pubsub ? output_limits_.pubsub : output_limits_.normal, now_ms())) {
+inline void Clients::enforce_memory_limits(const ClientPtr& client) {
+  client->update_memory_usage();
+  const bool is_pubsub = client->connection.session().subscriber.has_subscriptions();
+  if (client->exceeds_output_limit(is_pubsub ? output_limits_.pubsub : output_limits_.normal,
+                                   now_ms())) {
     ++environment_.control.stats.clients_over_output_limit;
     disconnect_for_memory(client, "client-output-buffer-limit");
-  } else if (client->over_soft_limit_since_ms != 0 && !std::exchange(any_over_soft_limit_, true)) {
+  } else if (client->over_soft_limit_since_ms != 0 &&
+             !std::exchange(is_soft_limit_exceeded_, true)) {
     schedule_idle_check();
   }
   if (!has_free_memory()) evict_largest_clients();
@@ -746,12 +752,12 @@ inline void Clients::check_memory(const ClientPtr& client) {
 // Disconnects the clients that use the most memory, as Redis does. Continues until a sixteenth of
 // the limit is free, so that eviction is needed less often.
 inline void Clients::evict_largest_clients() {
-  std::vector<ClientPtr> clients = open_clients();
+  std::vector<ClientPtr> clients = connected_clients();
   for (const ClientPtr& client : clients) client->free_spare_memory();
   // Sort the clients by memory use, largest first. Include messages that several clients share,
   // because disconnecting a message's last recipient frees the message.
   std::ranges::sort(clients, std::greater(), [](const ClientPtr& client) {
-    return client->memory.size_bytes() + client->connection.shared_bytes();
+    return client->memory.size_bytes() + client->connection.shared_output_bytes();
   });
   const std::uint64_t enough_bytes = max_memory_bytes_ - max_memory_bytes_ / 16;
   for (const ClientPtr& client : clients) {
@@ -764,12 +770,13 @@ inline void Clients::evict_largest_clients() {
 // Checks the idle timeout and the soft output limits once a second, as long as either applies.
 inline void Clients::schedule_idle_check() {
   idle_timer_.stop();
-  if ((idle_timeout_ms_ == 0 && !any_over_soft_limit_) || is_stopping_) return;
+  if ((idle_timeout_ms_ == 0 && !is_soft_limit_exceeded_) || is_stopping_) return;
   idle_timer_.start(std::chrono::seconds(1), [this] {
-    any_over_soft_limit_ = false;  // check_memory() sets the flag again if needed
-    for (const ClientPtr& client : open_clients()) {
+    is_soft_limit_exceeded_ = false;  // enforce_memory_limits() sets the flag again if needed
+    for (const ClientPtr& client : connected_clients()) {
       if (idle_timeout_ms_ != 0 && client->idle_ms(now_ms()) > idle_timeout_ms_) close(client);
-      if (!client->is_closed && client->over_soft_limit_since_ms != 0) check_memory(client);
+      if (!client->is_closed && client->over_soft_limit_since_ms != 0)
+        enforce_memory_limits(client);
     }
     schedule_idle_check();
   });
@@ -779,7 +786,7 @@ inline void Clients::schedule_idle_check() {
 
 inline std::size_t Clients::kill_sessions(const std::function<bool(const Session&)>& matches,
                                           Session& self) {
-  std::vector<ClientPtr> found = open_clients();
+  std::vector<ClientPtr> found = connected_clients();
   std::erase_if(found,
                 [&](const ClientPtr& client) { return !matches(client->connection.session()); });
   for (const ClientPtr& client : found) {
@@ -789,20 +796,20 @@ inline std::size_t Clients::kill_sessions(const std::function<bool(const Session
   return found.size();
 }
 
-inline void Clients::pause_changed() {
-  resume_paused();
+inline void Clients::on_pause_changed() {
+  resume_paused_clients();
   pause_timer_.stop();
-  if (!access_.is_paused()) return;
-  pause_timer_.start(environment_.loop.time_until(access_.paused_until_ms()), [this] {
-    if (now_ms() >= access_.paused_until_ms()) access_.unpause();
-    pause_changed();
+  if (!access_control_.is_paused()) return;
+  pause_timer_.start(environment_.loop.time_until(access_control_.paused_until_ms()), [this] {
+    if (now_ms() >= access_control_.paused_until_ms()) access_control_.unpause();
+    on_pause_changed();
   });
 }
 
 // Resumes all paused clients; a request that still has to wait is paused again. The client that has
 // waited longest goes first, because the awaited resource may not suffice for all.
-inline void Clients::resume_paused() {
-  in_process_clients_.pause_changed();
+inline void Clients::resume_paused_clients() {
+  in_process_clients_.on_pause_changed();
   std::vector<ClientPtr> paused;
   for (const auto& [id, client] : clients_) {
     if (client->connection.is_paused()) paused.push_back(client);
@@ -811,8 +818,8 @@ inline void Clients::resume_paused() {
     return std::pair(client->connection.session().last_active_ms, client->id());
   });
   for (const ClientPtr& client : paused) {
-    client->connection.pause_changed();
-    enqueue(client);
+    client->connection.on_pause_changed();
+    add_to_serve_queue(client);
   }
 }
 

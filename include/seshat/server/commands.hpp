@@ -2,7 +2,7 @@
 // seshat/server/commands.hpp - finds all commands by their names, and checks every request.
 //
 //   kv::commands()                     GET, SET, ...: about keys   ─┐
-//   kTable of server/commands/*.hpp    PING, INFO, SESHAT.*, ...   ─┴─> index() ──> check_request()
+//   kTable of server/commands/*.hpp    PING, INFO, SESHAT.*, ...   ─┴─> command_index() ──> check_request()
 //
 // A new command about the node, the cluster or the connection is one function and one entry in the
 // table of the same header (docs/adding-a-command.md).
@@ -34,7 +34,7 @@ namespace seshat {
 namespace server_detail {
 
 template <class = void>
-[[nodiscard]] const CommandIndex& index() {
+[[nodiscard]] const CommandIndex& command_index() {
   static const CommandIndex kIndex(
       {kv::commands(), acl_commands::kTable, admin_commands::kTable, client_commands::kTable,
        command_docs::kTable, connection_commands::kTable, info_commands::kTable,
@@ -43,20 +43,20 @@ template <class = void>
 }
 
 #ifdef SESHAT_SEPARATE_UNITS  // src/units/server.cpp compiles the commands
-extern template const CommandIndex& index<>();
+extern template const CommandIndex& command_index<>();
 #endif
 
 }  // namespace server_detail
 
 template <class>
 CommandTable all_commands() {
-  return server_detail::index().all();
+  return server_detail::command_index().all();
 }
 
 // Returns the command or subcommand that a request names, or null if the name is unknown. Does not
 // check arguments or permissions.
-[[nodiscard]] inline const Command* named_command(Args args) {
-  return server_detail::index().find(args);
+[[nodiscard]] inline const Command* lookup_command(Args args) {
+  return server_detail::command_index().find(args);
 }
 
 // Validates a request, and returns its command or subcommand. The command must exist, its arguments
@@ -68,19 +68,19 @@ CommandTable all_commands() {
     reply.error(text);
     return nullptr;
   };
-  const Command* command = server_detail::index().find(args[0]);
-  if (command == nullptr) return refuse(command_docs::unknown_command_text(args));
+  const Command* command = server_detail::command_index().find(args[0]);
+  if (command == nullptr) return refuse(command_docs::unknown_command_error(args));
   const Command& named = *command;
   const bool asks_for_help =
       !named.subcommands.empty() && args.size() == 2 && equals_ignoring_case(args[1], "help");
   if (!named.subcommands.empty() && args.size() > 1 && !asks_for_help) {
     command = find_command(named.subcommands, args[1]);
-    if (command == nullptr) return refuse(command_docs::unknown_subcommand_text(args));
+    if (command == nullptr) return refuse(command_docs::unknown_subcommand_error(args));
   }
-  if (!arity_fits(*command, args.size())) return refuse(wrong_arity_text(command->name));
-  if (!session.authenticated && !command->has(kNoAuth)) return refuse(kNoAuthText);
+  if (!has_valid_arity(*command, args.size())) return refuse(wrong_arity_error(command->name));
+  if (!session.authenticated && !command->has_flag(kNoAuth)) return refuse(kNoAuthError);
   if (asks_for_help) {
-    command_docs::help(named, reply);
+    command_docs::write_help(named, reply);
     return nullptr;
   }
   if (session.is_resp2_subscriber() &&

@@ -47,7 +47,7 @@ class Connection {
   Connection(ConnectionHost& host, const resp::Limits& limits, Session session)
       : host_(host),
         server_(host.control()),
-        access_(server_.access),
+        access_control_(server_.access),
         parser_(limits),
         session_(std::move(session)),
         requests_(host, session_, replies_),
@@ -60,22 +60,22 @@ class Connection {
   // Executes the complete requests at the front of `input`, until a limit on requests in flight,
   // output or time is reached. Returns the number of bytes consumed. The caller must drop those
   // bytes and pass the remaining input to the next call.
-  [[nodiscard]] std::size_t consume(std::string_view input) {
-    if (executor_.is_syncing()) {
-      if (may_consume()) executor_.continue_sync();
+  [[nodiscard]] std::size_t process_input(std::string_view input) {
+    if (executor_.is_sending_rdb()) {
+      if (can_process_input()) executor_.send_next_rdb_chunk();
       return 0;
     }
     std::size_t used = 0;
     needs_input_ = false;
     std::uint64_t now_us = server_.now_us();
     const std::uint64_t slice_ends_us = now_us + kTimeSliceUs;
-    while (may_consume()) {
+    while (can_process_input()) {
       // Yield after a full block of output or at the end of the time slice, so that the server can
       // serve other clients and check this client's memory use.
-      if (replies_.end_full_block() || now_us > slice_ends_us) break;
+      if (replies_.end_block_if_full() || now_us > slice_ends_us) break;
       parser_.set_trusted(session_.authenticated);
       const resp::Status status = parser_.parse(input.substr(used));
-      if (status == resp::Status::kError) reject(explain_parser_error(parser_.error()));
+      if (status == resp::Status::kError) close_with_error(explain_parser_error(parser_.error()));
       if (status == resp::Status::kComplete && !handle_request(parser_.args(), now_us)) break;
       used += parser_.consumed();
       needs_input_ = status == resp::Status::kIncomplete;
@@ -86,20 +86,20 @@ class Connection {
     if (is_blocked() && used == input.size()) needs_input_ = true;
     return used;
   }
-  // Returns whether consume() can process another request now.
-  [[nodiscard]] bool may_consume() const {
-    return !closing() && !must_wait() && replies_.has_room();
+  // Returns whether process_input() can process another request now.
+  [[nodiscard]] bool can_process_input() const {
+    return !is_closing() && !must_delay_next_request() && replies_.has_room();
   }
-  // Returns whether consume() needs more input, because it has consumed every complete request. If
-  // this returns false, call consume() again as soon as may_consume() is true.
-  [[nodiscard]] bool needs_input() const { return needs_input_ && !executor_.is_syncing(); }
+  // Returns whether process_input() needs more input, because it has consumed every complete request. If
+  // this returns false, call process_input() again as soon as can_process_input() is true.
+  [[nodiscard]] bool needs_input() const { return needs_input_ && !executor_.is_sending_rdb(); }
   // Returns whether a blocking command such as BLPOP is pending. The server can notice that such a
   // client has disconnected only by reading from its socket.
-  [[nodiscard]] bool is_blocked() const { return requests_.is_blocked(); }
+  [[nodiscard]] bool is_blocked() const { return requests_.has_blocking_request(); }
 
   // ---- Output
   // Returns the next replies to send, or an empty string if there are none.
-  [[nodiscard]] const std::string& output() const { return replies_.output(); }
+  [[nodiscard]] const std::string& output() const { return replies_.peek_output(); }
   // Moves the next replies to send (see output()) into `into`, replacing its contents.
   void take_output(std::string& into) { replies_.take_output(into); }
   // If the next output is a long Pub/Sub message, removes the message and returns it without
@@ -109,7 +109,7 @@ class Connection {
   // ---- Memory
   [[nodiscard]] std::size_t output_bytes() const { return replies_.output_bytes(); }
   // Returns how many bytes of pending output are Pub/Sub messages shared with other clients.
-  [[nodiscard]] std::size_t shared_bytes() const { return replies_.shared_bytes(); }
+  [[nodiscard]] std::size_t shared_output_bytes() const { return replies_.shared_message_bytes(); }
   // Returns the memory used by output, requests in flight, queued commands and subscriptions. Text
   // that is shared with other clients is not counted.
   [[nodiscard]] std::size_t memory_bytes() const {
@@ -123,98 +123,99 @@ class Connection {
   // Unsubscribes the client from shard channels that now belong to another node. As in Redis, the
   // "sunsubscribe" message tells the client to subscribe again on the new master.
   void end_moved_subscriptions() {
-    constexpr SubscriptionKind kKind = SubscriptionKind::kShardChannel;
-    for (const std::string& channel : session_.subscriber.names(kKind)) {
-      if (closing() || !is_channel_on_other_node(requests_.host.store(), session_, channel))
+    constexpr SubscriptionKind kShardChannelKind = SubscriptionKind::kShardChannel;
+    for (const std::string& channel : session_.subscriber.subscribed_names(kShardChannelKind)) {
+      if (is_closing() || !is_channel_on_other_node(requests_.host.store(), session_, channel))
         continue;
       const std::array<std::string_view, 2> args = {"sunsubscribe", channel};
       requests_.reply_at_once(
           [&](std::string& out) {
             pubsub_commands::sunsubscribe(
-                {*named_command(args), args, session_, requests_.host.control(), out});
+                {*lookup_command(args), args, session_, requests_.host.control(), out});
           },
           true);
       requests_.host.schedule_connection(session_.id);
     }
   }
   // Returns whether every request has been answered.
-  [[nodiscard]] bool idle() const { return replies_.empty(); }
+  [[nodiscard]] bool is_idle() const { return replies_.empty(); }
   // Returns how many requests have entered the reply queue because they could not be answered at
   // once.
-  [[nodiscard]] std::uint64_t requests_enqueued() const { return replies_.added(); }
+  [[nodiscard]] std::uint64_t enqueued_request_count() const { return replies_.added_count(); }
   // Returns how many requests have left the reply queue with their reply.
-  [[nodiscard]] std::uint64_t answered() const { return replies_.answered(); }
+  [[nodiscard]] std::uint64_t answered_request_count() const { return replies_.answered_count(); }
   // Returns whether the oldest unanswered request is blocked on keys, as BLPOP can be.
-  [[nodiscard]] bool waits_for_keys() const { return requests_.waits_for_keys(); }
+  [[nodiscard]] bool is_oldest_request_blocked() const { return requests_.waits_for_keys(); }
   // Returns whether the connection accepts no more requests, for example after QUIT or a protocol
-  // error. The caller closes the socket once the connection is idle() and all output is sent.
-  [[nodiscard]] bool closing() const { return is_closing_ || session_.close_after_reply; }
+  // error. The caller closes the socket once the connection is is_idle() and all output is sent.
+  [[nodiscard]] bool is_closing() const { return is_closing_ || session_.close_after_reply; }
   // Returns whether the next request is held back until CLIENT PAUSE ends, the Raft log has room,
   // or a leader is elected.
   [[nodiscard]] bool is_paused() const { return admission_.is_paused(); }
   // Returns whether the client is waiting for a reply from this node.
-  [[nodiscard]] bool owes_reply() const {
+  [[nodiscard]] bool has_unanswered_request() const {
     return is_paused() || (!replies_.empty() && !replies_.front().is_complete);
   }
 
   // ---- Calls of the server
   // Lets paused requests be tried again. Call it when CLIENT PAUSE has changed, the Raft log has
   // room again, or a leader was elected.
-  void pause_changed() { admission_.end_pause(); }
+  void on_pause_changed() { admission_.end_pause(); }
   // Updates the session after ACL users or the password requirement have changed. If the client's
   // user was deleted, or may no longer receive a stream that it has open (such as a subscription),
   // the connection closes after its pending replies.
-  void renew_permissions() {
-    if (!access_.needs_password()) session_.authenticated = true;
-    if (!connection_commands::renew_permissions(session_, access_)) {
-      connection_commands::reset_to_default_user(session_, access_);
+  void refresh_permissions() {
+    if (!access_control_.needs_password()) session_.authenticated = true;
+    if (!connection_commands::refresh_permissions(session_, access_control_)) {
+      connection_commands::reset_to_default_user(session_, access_control_);
       session_.close_after_reply = true;
     }
-    if (session_.permissions != nullptr && !may_keep_streaming()) session_.close_after_reply = true;
+    if (session_.permissions != nullptr && !is_streaming_allowed())
+      session_.close_after_reply = true;
   }
   // Rechecks the client's login. Call it once the node has loaded the cluster's ACL users, after
-  // Users::end_waiting().
-  void on_users_loaded() { connection_commands::on_users_loaded(session_, access_); }
+  // Users::mark_cluster_users_loaded().
+  void on_users_loaded() { connection_commands::on_users_loaded(session_, access_control_); }
   // Records that the client has shut down its sending side or has disconnected.
-  void input_ended() { requests_.input_ended(); }
+  void on_input_eof() { requests_.on_end_of_input(); }
   // Sends MONITOR output, after all pending replies.
   void send_monitor_output(std::string_view lines) {
     requests_.reply_at_once([&](std::string& out) { out += lines; });
   }
   // Sends a Pub/Sub or invalidation message. If the client's own command caused the message, it is
   // sent after that command's reply.
-  void send_message(SharedText message) {
+  void send_push_message(SharedText message) {
     if (is_executing_) return deferred_messages_.push_back(std::move(message));
     replies_.add_message(std::move(message));
   }
   // Records that the target of CLIENT TRACKING REDIRECT has disconnected, and notifies a RESP3
   // client.
-  void mark_redirect_broken() {
+  void on_tracking_redirect_broken() {
     session_.tracking.is_redirect_broken = true;
     if (session_.protocol != resp::Protocol::kResp3) return;
     std::string text;
     resp::Writer message(text, session_.protocol);
     message.push(2);
     message.bulk("tracking-redir-broken");
-    message.integer(redirect_of(session_.tracking));
-    send_message(std::make_shared<const std::string>(std::move(text)));
+    message.integer(reported_redirect_id(session_.tracking));
+    send_push_message(std::make_shared<const std::string>(std::move(text)));
   }
   // Replies with `error` and accepts no further requests on this connection.
-  void reject(std::string_view error) {
+  void close_with_error(std::string_view error) {
     server_.record_limit_error(session_, "unknown", error);
     requests_.reply_error(error);
     is_closing_ = true;
   }
   // Stops accepting requests, because the node is shutting down. A client that has sent SHUTDOWN
   // stays connected until the node exits, because that client takes the disconnect as confirmation.
-  void end_for_shutdown() { is_closing_ = is_closing_ || !session_.awaits_exit; }
+  void close_for_shutdown() { is_closing_ = is_closing_ || !session_.has_sent_shutdown; }
   // Cleans up after the socket was closed. Further replies are discarded.
-  void disconnected() {
+  void on_disconnected() {
     is_closing_ = true;
     server_.subscriptions.remove_all(session_.id, session_.subscriber);
-    server_.tracked_keys.stop(session_.id, session_.tracking);
-    executor_.disconnected();
-    replies_.discard();
+    server_.tracked_keys.disable_tracking(session_.id, session_.tracking);
+    executor_.on_disconnect();
+    replies_.discard_output();
   }
 
  private:
@@ -222,29 +223,29 @@ class Connection {
   static constexpr std::uint64_t kTimeSliceUs = 5000;
 
   // Returns whether the connection must wait before it starts its next request.
-  [[nodiscard]] bool must_wait() const {
-    return executor_.is_syncing() ? !replies_.empty() : admission_.must_wait();
+  [[nodiscard]] bool must_delay_next_request() const {
+    return executor_.is_sending_rdb() ? !replies_.empty() : admission_.must_wait();
   }
   // Returns whether the user is still permitted to receive what this connection streams: MONITOR,
   // CLIENT TRACKING, SYNC and subscriptions.
-  [[nodiscard]] bool may_keep_streaming() const {
-    if (session_.is_monitor && !may_run({"monitor"})) return false;
-    if (session_.tracking.is_on() && !may_run({"client", "tracking", "on"})) return false;
-    if (executor_.is_syncing() && !may_run({"sync"})) return false;
-    if (!session_.subscriber.has_any()) return true;
+  [[nodiscard]] bool is_streaming_allowed() const {
+    if (session_.is_monitor && !is_allowed_by_acl({"monitor"})) return false;
+    if (session_.tracking.is_on() && !is_allowed_by_acl({"client", "tracking", "on"})) return false;
+    if (executor_.is_sending_rdb() && !is_allowed_by_acl({"sync"})) return false;
+    if (!session_.subscriber.has_subscriptions()) return true;
     for (const auto& [kind, command] : {std::pair(SubscriptionKind::kChannel, "subscribe"),
                                         std::pair(SubscriptionKind::kPattern, "psubscribe"),
                                         std::pair(SubscriptionKind::kShardChannel, "ssubscribe")}) {
-      for (const std::string& name : session_.subscriber.names(kind)) {
-        if (!may_run({command, name})) return false;
+      for (const std::string& name : session_.subscriber.subscribed_names(kind)) {
+        if (!is_allowed_by_acl({command, name})) return false;
       }
     }
     return true;
   }
   // Returns whether the user's ACL rules allow the command in `words`.
-  [[nodiscard]] bool may_run(std::initializer_list<std::string_view> words) const {
+  [[nodiscard]] bool is_allowed_by_acl(std::initializer_list<std::string_view> words) const {
     const Args args(words.begin(), words.size());
-    return session_.permissions->check(*named_command(args), args).is_allowed();
+    return session_.permissions->check(*lookup_command(args), args).is_allowed();
   }
   // Executes or refuses one request. Returns false if the request has to wait.
   [[nodiscard]] bool handle_request(Args args, std::uint64_t& now_us) {
@@ -254,7 +255,7 @@ class Connection {
       is_closing_ = true;
       return true;
     }
-    if (admission_.admit(args) == Admission::Answer::kWait) return false;
+    if (admission_.admit(args) == Admission::Decision::kWait) return false;
     const Command* const command = admission_.command();
     session_.skips_reply = std::exchange(session_.skips_next_reply, false);
     session_.last_active_ms = server_.now_ms();
@@ -262,71 +263,72 @@ class Connection {
     // Remember where the output ends, so that the reply can be removed again if CLIENT REPLY
     // suppresses it. A reply that enters the reply queue is marked as muted instead.
     const bool is_direct = replies_.empty();
-    const std::size_t output_size = replies_.direct_output().size();
+    const std::size_t output_size = replies_.output_buffer().size();
     is_executing_ = true;
     if (command != nullptr) {
-      run(*command, args, now_us);
+      execute_and_record_stats(*command, args, now_us);
     } else {
       session_.next_trace_id = 0;
-      executor_.refuse(args, admission_.reply());
+      executor_.refuse(args, admission_.refusal_reply());
     }
-    const bool is_push_reply =
-        command != nullptr && command->has(kRepliesWithPush) && !session_.queues(*command);
+    const bool is_push_reply = command != nullptr && command->has_flag(kRepliesWithPush) &&
+                               !session_.should_queue(*command);
     if (is_direct && session_.is_muted() && !is_push_reply) {
-      replies_.direct_output().resize(output_size);
+      replies_.output_buffer().resize(output_size);
     }
     is_executing_ = false;
     if (!deferred_messages_.empty()) send_deferred_messages();
     session_.tracking.end_command(command != nullptr ? command->name : "",
-                                  session_.transaction.active());
+                                  session_.transaction.is_in_multi());
     return true;
   }
   // Executes a command and records its statistics and trace. If the reply is not complete yet,
   // starts a CommandTimer that records them later.
-  void run(const Command& command, Args args, std::uint64_t& now_us) {
-    if (session_.queues(command)) return executor_.execute(command, args);
+  void execute_and_record_stats(const Command& command, Args args, std::uint64_t& now_us) {
+    if (session_.should_queue(command)) return executor_.execute(command, args);
     const std::uint64_t began_us = now_us;
-    if (server_.traces.is_on() || session_.next_trace_id != 0) begin_trace(command);
+    if (server_.traces.is_enabled() || session_.next_trace_id != 0) begin_trace(command);
     const std::size_t waiting = replies_.size();
-    const std::size_t output_size = replies_.direct_output().size();
+    const std::size_t output_size = replies_.output_buffer().size();
     executor_.execute(command, args);
     Request* queued_request = replies_.size() > waiting ? &replies_.back() : nullptr;
-    if (queued_request != nullptr && queued_request->part != nullptr)
-      queued_request = &queued_request->part->parent_request();
+    if (queued_request != nullptr && queued_request->reply_receiver != nullptr)
+      queued_request = &queued_request->reply_receiver->parent_request();
     if (queued_request != nullptr && !queued_request->is_complete) {
       queued_request->timer.emplace(command, args, began_us);
-      ++server_.stats.in_flight;
-      queued_request->timer->traced = std::exchange(session_.traced, {});
+      ++server_.stats.requests_in_flight;
+      queued_request->timer->trace_handle = std::exchange(session_.current_trace, {});
       // Read the clock again: a read or script may have run for a while on the event loop before it
       // moved to another thread.
-      if (command.is_read() || command.has(kScripting)) now_us = server_.now_us();
+      if (command.is_read() || command.has_flag(kScripting)) now_us = server_.now_us();
       return;
     }
     now_us = server_.now_us();
     const std::string_view reply =
         replies_.empty()
-            ? std::string_view(replies_.direct_output()).substr(output_size)
+            ? std::string_view(replies_.output_buffer()).substr(output_size)
             : std::string_view(
                   (queued_request != nullptr ? *queued_request : replies_.back()).reply);
-    count_command(server_, session_, command, now_us - began_us, reply,
-                  [&] { return logged_arguments(args); });
-    if (!session_.traced) return;
-    server_.traces.end(std::exchange(session_.traced, {}),
-                       {.command = command.name,
-                        .began_us = began_us,
-                        .ended_us = now_us,
-                        .has_failed = reply.starts_with('-'),
-                        .is_read = command.is_read()},
-                       server_.wall_us());
+    record_command_stats(server_, session_, command, now_us - began_us, reply,
+                         [&] { return format_arguments_for_log(args); });
+    if (!session_.current_trace) return;
+    server_.traces.end_trace(std::exchange(session_.current_trace, {}),
+                             {.command = command.name,
+                              .began_us = began_us,
+                              .ended_us = now_us,
+                              .has_failed = reply.starts_with('-'),
+                              .is_read = command.is_read()},
+                             server_.wall_us());
   }
   // Starts tracing the request. Skips MULTI, because a transaction is traced as its EXEC.
   void begin_trace(const Command& command) {
     if (command.name == "multi") return;
-    session_.traced = server_.traces.begin(std::exchange(session_.next_trace_id, 0));
+    session_.current_trace =
+        server_.traces.maybe_begin_trace(std::exchange(session_.next_trace_id, 0));
   }
   // Sends the messages that the client's own command has caused, after that command's reply.
   void send_deferred_messages() {
-    if (!replies_.empty()) replies_.order_before_messages(replies_.back());
+    if (!replies_.empty()) replies_.set_message_barrier(replies_.back());
     for (SharedText& message : deferred_messages_) replies_.add_message(std::move(message));
     deferred_messages_.clear();
   }
@@ -336,17 +338,17 @@ class Connection {
     std::string text(parser_error);
     if (text != "ERR request too large") return text;
     return text + ": " +
-           config::explain_limit("limits.max_request_size_bytes",
-                                 host_.limits().max_request_size_bytes);
+           config::describe_exceeded_limit("limits.max_request_size_bytes",
+                                           host_.limits().max_request_size_bytes);
   }
 
   ConnectionHost& host_;
   ServerControl& server_;
-  AccessControl& access_;
+  AccessControl& access_control_;
   resp::RequestParser parser_;
   Session session_;
   ReplyQueue<Request> replies_;
-  Requests requests_;
+  InFlightRequests requests_;
   // Decides whether each request runs now, waits, or is refused.
   Admission admission_{requests_};
   Executor executor_;

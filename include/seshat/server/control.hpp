@@ -52,13 +52,14 @@ struct Session {
   std::string lib_name;       // set by CLIENT SETINFO
   std::string lib_version;
   resp::Protocol protocol = resp::Protocol::kResp2;
-  std::uint32_t database = 0;            // set by SELECT
-  std::uint32_t databases = kDatabases;  // number of selectable databases (client.databases)
-  bool read_only = false;                // set by READONLY
+  std::uint32_t database = 0;  // set by SELECT
+  std::uint32_t database_count =
+      kStandardDatabaseCount;  // number of selectable databases (client.databases)
+  bool read_only = false;      // set by READONLY
   // Whether this is a cluster-aware client: it has sent CLUSTER SLOTS, SHARDS or NODES.
-  bool follows_moved = false;
+  bool is_cluster_aware = false;
   // Whether requests are forwarded to their leader instead of getting MOVED. Set by SESHAT.FORWARD.
-  bool is_forwarded = false;
+  bool wants_forwarding = false;
   // A bit mask of the Raft groups that this client has written to. WAIT checks these groups.
   std::uint64_t written_groups = 0;
   // Whether the node disconnects instead of sending an error when it can't tell if a write has
@@ -66,7 +67,7 @@ struct Session {
   bool closes_on_unknown_outcome = false;
   TransactionQueue transaction;       // state of MULTI and WATCH
   bool close_after_reply = false;     // set by QUIT, for example
-  bool awaits_exit = false;           // the client has sent SHUTDOWN
+  bool has_sent_shutdown = false;     // the client has sent SHUTDOWN
   std::uint64_t connected_at_ms = 0;  // ServerControl::now_ms() when the client connected
   std::uint64_t last_active_ms = 0;
   std::uint64_t topology_sent_at_ms = 0;   // time of the last CLUSTER SLOTS, SHARDS or NODES
@@ -84,23 +85,23 @@ struct Session {
   bool skips_reply = false;                        // CLIENT REPLY SKIP came before this request
   bool skips_next_reply = false;                   // this request is CLIENT REPLY SKIP
   std::uint64_t next_trace_id = 0;  // id that SESHAT.TRACE NEXT reserved for the next request, or 0
-  TraceHandle traced;               // trace of the request that is being executed
-  bool by_tls = false;              // the client uses TLS, so redirections name TLS ports
+  TraceHandle current_trace;        // trace of the request that is being executed
+  bool uses_tls = false;            // the client uses TLS, so redirections name TLS ports
   bool wants_rdb_only = false;      // REPLCONF rdb-only 1: SYNC sends only an RDB file
   Subscriber subscriber;            // the client's Pub/Sub subscriptions
-  bool may_subscribe = true;        // false for in-process clients, which can't receive messages
+  bool can_subscribe = true;        // false for in-process clients, which can't receive messages
   ClientTracking tracking;          // state of CLIENT TRACKING
 
   // Returns whether `command` is queued instead of executed, as most commands are after MULTI.
-  [[nodiscard]] bool queues(const Command& command) const {
-    return transaction.active() && !command.has(kNotQueuedInMulti);
+  [[nodiscard]] bool should_queue(const Command& command) const {
+    return transaction.is_in_multi() && !command.has_flag(kNotQueuedInMulti);
   }
   // Returns whether CLIENT REPLY OFF or SKIP suppresses the reply to the current request.
   [[nodiscard]] bool is_muted() const { return replies_off || skips_reply; }
   // Returns whether the client is in RESP2 subscribed mode. Such a client can't tell messages from
   // replies, so it may send only subscription commands, PING, QUIT and RESET.
   [[nodiscard]] bool is_resp2_subscriber() const {
-    return subscriber.has_any() && protocol == resp::Protocol::kResp2;
+    return subscriber.has_subscriptions() && protocol == resp::Protocol::kResp2;
   }
 };
 
@@ -115,9 +116,9 @@ class ServerControl {
   RequestTraces traces;
   Monitor monitor;
   Subscriptions subscriptions;
-  TrackedKeys tracked_keys;              // keys that clients cache (CLIENT TRACKING)
-  SwitchMasterAnnouncer master_changes;  // leader changes, for clients of Redis Sentinel
-  const Logger* clients_log = nullptr;   // log for limit violations and audit records
+  TrackedKeys tracked_keys;                       // keys that clients cache (CLIENT TRACKING)
+  SwitchMasterAnnouncer switch_master_announcer;  // leader changes, for clients of Redis Sentinel
+  const Logger* clients_log = nullptr;            // log for limit violations and audit records
   // The comma-separated names under which SENTINEL MASTERS lists the leader.
   std::string master_names = "mymaster";
   // Whether the node presents itself as a standalone Redis server by default; see client.mode.
@@ -125,7 +126,7 @@ class ServerControl {
   // Returns whether the node presents itself to this client as a standalone Redis server. Hiding
   // the cluster is useful because tools that detect a cluster use only database 0.
   [[nodiscard]] bool acts_as_standalone(const Session& session) const {
-    return hides_cluster && !session.follows_moved;
+    return hides_cluster && !session.is_cluster_aware;
   }
   // Whether shutdown has begun. The node stops once the requests in flight are answered.
   bool is_shutting_down = false;
@@ -134,9 +135,9 @@ class ServerControl {
   [[nodiscard]] virtual Topology topology() const = 0;
   [[nodiscard]] virtual ClusterStatus cluster_status() const = 0;
   [[nodiscard]] virtual const RoutingTable& routing() const {
-    return shared_default<RoutingTable>();
+    return default_instance<RoutingTable>();
   }
-  [[nodiscard]] virtual ShardUsage usage_of(GroupId /*shard*/) const { return {}; }
+  [[nodiscard]] virtual ShardUsage shard_usage(GroupId /*shard*/) const { return {}; }
   // Returns how many other voters are known to have every committed entry on disk, or nullopt if
   // this node does not lead the group.
   [[nodiscard]] virtual std::optional<std::size_t> caught_up_replicas(GroupId group) const = 0;
@@ -153,7 +154,7 @@ class ServerControl {
   [[nodiscard]] virtual std::optional<std::string> change_settings(
       std::span<const std::string_view> names_and_values) = 0;
   // Reloads client.acl_file, for ACL LOAD. On failure, changes nothing and returns the error text.
-  [[nodiscard]] virtual std::optional<std::string> load_users() {
+  [[nodiscard]] virtual std::optional<std::string> reload_acl_file() {
     return "ERR This node has no client.acl_file. Other users need no file: the cluster stores "
            "them";
   }
@@ -161,17 +162,18 @@ class ServerControl {
   void apply_startup_settings(const Config::Client& settings, const Logger& logger) {
     clients_log = &logger;
     master_names = settings.master_names;
-    hides_cluster =
-        settings.on_follower == Config::OnFollower::kAuto && settings.mode == Config::Mode::kAuto;
-    for (const std::string_view name : split(master_names, ", ")) master_changes.add_name(name);
+    hides_cluster = settings.on_follower == Config::FollowerRequestPolicy::kAuto &&
+                    settings.mode == Config::ReportedServerMode::kAuto;
+    for (const std::string_view name : split(master_names, ", "))
+      switch_master_announcer.add_master_name(name);
   }
   // Counts and logs a request that exceeded a configured limit, because many client libraries hide
   // such errors. Does nothing unless the text of `error` contains the name of a limit setting.
   void record_limit_error(const Session& session, std::string_view command,
                           std::string_view error) {
-    constexpr std::size_t kLongestErrorBytes = 256;
+    constexpr std::size_t kMaxSearchedErrorBytes = 256;
     for (auto& [setting, count] : stats.limit_refusals) {
-      if (error.substr(0, kLongestErrorBytes).find(setting) == error.npos ||
+      if (error.substr(0, kMaxSearchedErrorBytes).find(setting) == error.npos ||
           command == "config|set")
         continue;
       ++count;
@@ -198,7 +200,7 @@ class ServerControl {
   }
   void reset_statistics() {
     stats.reset();
-    access.acl_log.reset_counts();
+    access.acl_log.reset_denial_counts();
   }
   // Starts a BGSAVE. The caller must check with save_status() that no save is running.
   virtual void begin_save() = 0;
@@ -221,7 +223,7 @@ class ServerControl {
   // false if the client is not blocked.
   virtual bool unblock(std::uint64_t /*client_id*/, bool /*with_error*/) { return false; }
   // Retries paused requests. Call it after a CLIENT PAUSE has begun, changed or ended.
-  virtual void pause_changed() = 0;
+  virtual void on_pause_changed() = 0;
 
   // ---- Publish/subscribe
   // Sends a message to the subscribers of all nodes. Returns how many clients of this node get it.
@@ -231,7 +233,7 @@ class ServerControl {
   virtual void note_script_published(GroupId /*group*/, Index /*entry*/) {}
   // Returns whether PUBLISH may run now. PUBLISH must wait while earlier messages are queued for
   // delivery (server/message_backlog.hpp). The server retries it when that queue is empty.
-  [[nodiscard]] virtual bool may_publish() const { return true; }
+  [[nodiscard]] virtual bool can_publish_now() const { return true; }
   // Asks the other nodes to send their Pub/Sub messages to this node. Returns true if they already
   // do. Otherwise the server retries the waiting requests once the other nodes have confirmed.
   [[nodiscard]] virtual bool subscribe_to_other_nodes() = 0;
@@ -248,14 +250,14 @@ class ServerControl {
 template <class = void>
 [[nodiscard]] CommandTable all_commands();
 
-// Common combinations of command flags. A command with kAnyStateFlags may run even while the node
+// Common combinations of command flags. A command with kNoScriptLoadingStale may run even while the node
 // is loading or stale, but not in a script.
-inline constexpr std::uint32_t kAnyStateFlags = kNoScript | kLoading | kStale;
+inline constexpr std::uint32_t kNoScriptLoadingStale = kNoScript | kLoading | kStale;
 inline constexpr std::uint32_t kConnectionFlags = kLoading | kStale | kConnectionCategory;
 inline constexpr std::uint32_t kOperatorFlags = kAdmin | kLoading | kStale;
 
 // Returns `argument` in quotes and truncated, for use in an error text.
-[[nodiscard]] inline std::string shown(std::string_view argument) {
+[[nodiscard]] inline std::string quote_for_error(std::string_view argument) {
   return "'" + std::string(argument.substr(0, 128)) + "'";
 }
 
@@ -272,8 +274,8 @@ struct LocalCall {
   [[nodiscard]] resp::Writer reply() const { return resp::Writer(out, session.protocol); }
   // Replies with the error for a subcommand that has too many arguments.
   void reply_arity_error() const {
-    reply().error("ERR unknown subcommand or wrong number of arguments for " + shown(args[1]) +
-                  ". Try " + to_upper(args[0]) + " HELP.");
+    reply().error("ERR unknown subcommand or wrong number of arguments for " +
+                  quote_for_error(args[1]) + ". Try " + to_upper(args[0]) + " HELP.");
   }
 };
 

@@ -58,7 +58,7 @@ class EventLoop {
     virtual void serve_sockets() = 0;
     // Sends the pending log writes, messages and replies. Runs at the end of each loop iteration.
     virtual void flush() = 0;
-    virtual void iteration_ended(std::uint64_t duration_us) = 0;
+    virtual void on_iteration_end(std::uint64_t duration_us) = 0;
     virtual void tick() = 0;
     [[nodiscard]] virtual std::uint64_t tick_interval_ms() const = 0;
     // Returns whether run() should return. It is checked after each iteration of the loop's thread.
@@ -107,24 +107,24 @@ class EventLoop {
   // iteration, leaves the work to that thread. Work that remains after one iteration goes to the
   // loop's thread, so that the caller can return to its own I/O. The caller must hold no lock.
   void run_or_wake() {
-    const bool has_more = lock_.try_run([this] {
+    const bool has_more = iteration_lock_.run_or_delegate([this] {
       if (!is_running_) return wake();
       record_iteration_start();
       owner_.handle_pending_work();
       flush();
       report_iteration_end();
       // Wake the loop's thread, because only that thread checks whether the loop should exit.
-      if (owner_.is_stopping()) run_again();
+      if (owner_.is_stopping()) schedule_iteration();
     });
     if (has_more) wake();
   }
   // Schedules `work` on the loop's thread.
   template <class Work>
   void post(Work work) {
-    asio::post(io_, bind(std::move(work)));
+    asio::post(io_, wrap_handler(std::move(work)));
   }
   // Makes the loop's thread run another iteration.
-  void run_again() {
+  void schedule_iteration() {
     asio::post(io_, [] {});
   }
 
@@ -132,7 +132,7 @@ class EventLoop {
   // Wraps an asio handler so that it runs within an iteration, holding the loop's lock. Every
   // handler that runs on context() must be wrapped.
   template <class Handler>
-  [[nodiscard]] auto bind(Handler handler) {
+  [[nodiscard]] auto wrap_handler(Handler handler) {
     return [this, handler = std::move(handler)](auto&&... arguments) mutable {
       enter_iteration();
       handler(std::forward<decltype(arguments)>(arguments)...);
@@ -154,7 +154,7 @@ class EventLoop {
   // already in an iteration.
   void enter_iteration() {
     if (is_loop_thread_iterating_) return;
-    lock_.lock();
+    iteration_lock_.lock();
     is_loop_thread_iterating_ = true;
     record_iteration_start();
   }
@@ -163,7 +163,7 @@ class EventLoop {
   void leave_iteration() {
     report_iteration_end();
     is_loop_thread_iterating_ = false;
-    if (lock_.unlock()) run_or_wake();
+    if (iteration_lock_.unlock()) run_or_wake();
   }
   // Records the start time of an iteration. Any thread that holds the lock may call it.
   void record_iteration_start() {
@@ -186,7 +186,9 @@ class EventLoop {
     tick_interval_ms_ = owner_.tick_interval_ms();
     post([this] { schedule_tick(); });
   }
-  void report_iteration_end() { owner_.iteration_ended(to_us(Clock::now() - iteration_began_at_)); }
+  void report_iteration_end() {
+    owner_.on_iteration_end(to_us(Clock::now() - iteration_began_at_));
+  }
 
   [[nodiscard]] bool is_idle() const { return tick_interval_ms_ > busy_tick_interval_ms_; }
   void tick() {
@@ -209,7 +211,7 @@ class EventLoop {
   Owner& owner_;
   const std::uint64_t busy_tick_interval_ms_;
   asio::io_context io_{1};
-  CombiningLock<> lock_;  // held by the thread that runs an iteration
+  CombiningLock<> iteration_lock_;  // held by the thread that runs an iteration
   const SocketWatch* socket_watch_ = nullptr;
   bool is_loop_thread_iterating_ = false;
   bool is_running_ = false;
@@ -231,7 +233,7 @@ class LoopTimer {
     timer_.expires_at(at);
     timer_.async_wait(
         [this, callback = std::move(callback)](const asio::error_code& error) mutable {
-          if (!error) loop_.bind(std::move(callback))();
+          if (!error) loop_.wrap_handler(std::move(callback))();
         });
   }
   // Schedules `callback` after `delay`. The delay is capped, because clients choose some delays

@@ -43,14 +43,14 @@ struct HttpPort {
   const std::optional<HostPort> address = split_address(config.admin.http_addr);
   if (!address || !kHasHttp) return HttpPort{};
   options.access = {own_host_names(config), config.client.requirepass};
-  if (!config.admin.page_addr.empty()) options.access.members = {config.admin.page_addr};
-  options.max_connections = file_shares(config).http;
+  if (!config.admin.page_addr.empty()) options.access.member_addresses = {config.admin.page_addr};
+  options.max_connections = open_file_budget(config).http;
   const auto open_at = [&](std::uint16_t port, const std::string& addr) -> Result<HttpPort> {
     ClientListener listener(context);
     Result<void> done = listener.bind(address->host, port, "admin.http_addr");
-    if (done) done = listener.open();
+    if (done) done = listener.start_listening();
     if (!done) return done.error();
-    options.listener = listener.acceptor.release();
+    options.listener_fd = listener.acceptor.release();
     auto endpoint = open_http(options);
     if (!endpoint) return endpoint.error();
     return HttpPort{*std::move(endpoint), addr};
@@ -58,7 +58,7 @@ struct HttpPort {
 
   Result<HttpPort> opened = open_at(address->port, config.admin.advertise_http_addr);
   if (opened || config.admin.http_addr != Config().admin.http_addr) return opened;
-  for (int i = 1; i < kPortsToTry && config.admin.may_change_port(); ++i) {
+  for (int i = 1; i < kPortsToTry && config.admin.can_use_fallback_port(); ++i) {
     const auto port = static_cast<std::uint16_t>(address->port + i);
     // Skip this node's other ports. They are bound but not listening yet, so the OS would let the
     // endpoint bind them, too.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/in_process.hpp - requests of the program that embeds the server, without a socket.
 //
-//   execute(requests, answer) ──> its own Connection ──> answer(replies), when all are complete
+//   submit_requests(requests, answer) ──> its own Connection ──> on_replies(replies), when all are complete
 //
 // Each call has its own connection, so calls do not wait for each other.
 //
@@ -28,25 +28,25 @@ namespace seshat {
 // Executes Redis requests from the program that embeds the server, without a socket.
 class InProcessClients final : private ConnectionHost {
  public:
-  using Answer = std::function<void(std::string replies)>;
+  using ReplyCallback = std::function<void(std::string replies)>;
 
   explicit InProcessClients(ConnectionHost& server) : server_(server) {}
 
   // Queues `requests`, which must be complete RESP requests. A later serve() calls `answer` with
   // the replies.
-  void execute(std::string&& requests, const resp::Limits& limits, Answer&& answer) {
+  void submit_requests(std::string&& requests, const resp::Limits& limits, ReplyCallback&& answer) {
     Session session;
     session.id = next_id_++;
     session.address = session.local_address = "127.0.0.1:0";
-    session.may_subscribe = false;
-    session.databases = server_.store().routing().databases();
+    session.can_subscribe = false;
+    session.database_count = server_.store().routing().database_count();
     const std::uint64_t id = session.id;
     ConnectionHost& host = *this;
     clients_.try_emplace(id, host, limits, std::move(session), std::move(requests),
                          std::move(answer));
     ready_client_ids_.push_back(id);
   }
-  // Executes waiting requests, and calls the `answer` callback of each finished execute(). Call it
+  // Executes waiting requests, and calls the `answer` callback of each finished submit_requests(). Call it
   // at the end of each iteration of the event loop.
   void serve() {
     while (!ready_client_ids_.empty()) {
@@ -54,29 +54,29 @@ class InProcessClients final : private ConnectionHost {
     }
   }
   // Makes the next serve() retry paused requests.
-  void pause_changed() {
+  void on_pause_changed() {
     for (auto& [id, client] : clients_) {
       if (!client.connection.is_paused()) continue;
-      client.connection.pause_changed();
+      client.connection.on_pause_changed();
       ready_client_ids_.push_back(id);
     }
   }
-  [[nodiscard]] bool idle() const { return clients_.empty(); }
+  [[nodiscard]] bool is_idle() const { return clients_.empty(); }
 
  private:
-  // The connection and buffers for one call of execute().
+  // The connection and buffers for one call of submit_requests().
   struct Client {
     Client(ConnectionHost& host, const resp::Limits& limits, Session session, std::string requests,
-           Answer to)
+           ReplyCallback to)
         : connection(host, limits, std::move(session)),
           input(std::move(requests)),
-          answer(std::move(to)) {}
+          on_replies(std::move(to)) {}
 
     Connection connection;
     std::string input;
     std::size_t consumed_bytes = 0;
     std::string replies;
-    Answer answer;
+    ReplyCallback on_replies;
   };
 
   void serve(std::uint64_t id) {
@@ -84,16 +84,16 @@ class InProcessClients final : private ConnectionHost {
     if (found == clients_.end()) return;
     Client& client = found->second;
     Connection& connection = client.connection;
-    while (client.consumed_bytes < client.input.size() && connection.may_consume()) {
+    while (client.consumed_bytes < client.input.size() && connection.can_process_input()) {
       client.consumed_bytes +=
-          connection.consume(std::string_view(client.input).substr(client.consumed_bytes));
+          connection.process_input(std::string_view(client.input).substr(client.consumed_bytes));
     }
     for (std::string block; !connection.output().empty(); client.replies += block) {
       connection.take_output(block);
     }
-    const bool has_ended = client.consumed_bytes == client.input.size() || connection.closing();
-    if (!has_ended || !connection.idle()) return;
-    const Answer answer = std::move(client.answer);
+    const bool has_ended = client.consumed_bytes == client.input.size() || connection.is_closing();
+    if (!has_ended || !connection.is_idle()) return;
+    const ReplyCallback answer = std::move(client.on_replies);
     std::string replies = std::move(client.replies);
     clients_.erase(found);
     answer(std::move(replies));
@@ -105,11 +105,12 @@ class InProcessClients final : private ConnectionHost {
   void schedule_connection(std::uint64_t connection_id) override {
     ready_client_ids_.push_back(connection_id);
   }
-  void renew_users() override { server_.renew_users(); }
+  void reload_acl_users() override { server_.reload_acl_users(); }
   [[nodiscard]] BlockedClients* blocked_clients() override { return server_.blocked_clients(); }
 
   ConnectionHost& server_;
-  std::map<std::uint64_t, Client> clients_;  // one client per execute() call, keyed by rising id
+  std::map<std::uint64_t, Client>
+      clients_;  // one client per submit_requests() call, keyed by rising id
   // The id of the next in-process client. The ids start far above the ids of socket clients, so
   // that CLIENT UNBLOCK can't hit the wrong client.
   std::uint64_t next_id_ = std::uint64_t{1} << 62;

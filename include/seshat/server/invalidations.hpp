@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/invalidations.hpp - tells clients which of the keys that they cache have changed.
 //
-//   ReplicatedStore: changed keys ──> TrackedKeys: who caches them ──> Connection::send_message()
+//   ReplicatedStore: changed keys ──> TrackedKeys: who caches them ──> Connection::send_push_message()
 //
 // Every node tells its own clients when it applies an entry. So it does not matter which node has
 // executed the write.
@@ -32,7 +32,7 @@
 namespace seshat {
 
 // Tells clients with CLIENT TRACKING which of their cached keys have changed.
-class Invalidations {
+class InvalidationSender {
  public:
   // The server functions that Invalidations needs to send messages to clients.
   class Host {
@@ -42,40 +42,43 @@ class Invalidations {
     // Tells the server that the client's connection has output to send.
     virtual void schedule_connection(std::uint64_t client) = 0;
     // Wraps `text` so that several clients can send it without copies.
-    [[nodiscard]] virtual SharedText shared(std::string text) = 0;
+    [[nodiscard]] virtual SharedText make_shared_text(std::string text) = 0;
 
    protected:
     ~Host() = default;
   };
 
-  Invalidations(TrackedKeys& tracked, Host& host) : tracked_keys_(tracked), host_(host) {}
+  InvalidationSender(TrackedKeys& tracked, Host& host) : tracked_keys_(tracked), host_(host) {}
 
-  // Sends invalidation messages for the keys that log entries have changed since the last serve().
+  // Sends invalidation messages for the keys that log entries have changed since the last send_pending().
   // Call it after completing the requests that waited for those entries.
-  void serve(ReplicatedStore& store) {
+  void send_pending(ReplicatedStore& store) {
     const std::vector<GroupId>& shards = store.routing().shards();
     if (!held_messages_.empty()) send_held_messages();
     if (tracked_keys_.clients().empty()) {
-      tracked_keys_.forget_writers();
-      tracked_keys_.forget_all();
+      tracked_keys_.clear_entry_writers();
+      tracked_keys_.untrack_all_keys();
       routing_epoch_ = store.routing().routing_epoch();
       tracked_keys_.uncacheable_keys.clear();
       if (tracked_keys_.awaits_key_change_reports) return;
-      for (const GroupId shard : shards) store.reports().ignore_changed_keys(shard);
+      for (const GroupId shard : shards)
+        store.key_change_reports().stop_tracking_changed_keys(shard);
       return;
     }
     // If the shard map has changed, ask every shard to report changed keys, then invalidate all
     // keys. Cached keys may have moved to a shard that was not reporting its changes.
-    const auto reports = [&](GroupId shard) { return store.reports().report_changed_keys(shard); };
+    const auto reports = [&](GroupId shard) {
+      return store.key_change_reports().start_tracking_changed_keys(shard);
+    };
     if (routing_epoch_ != store.routing().routing_epoch() && std::ranges::all_of(shards, reports)) {
       routing_epoch_ = store.routing().routing_epoch();
       invalidate_all();
     }
     for (const GroupId shard : shards)
-      invalidate_changed_keys(shard, store.reports().take_changed_keys(shard));
-    tracked_keys_.forget_writers();
+      invalidate_changed_keys(shard, store.key_change_reports().take_changed_keys(shard));
+    tracked_keys_.clear_entry_writers();
     for (const auto& [client, key] : std::exchange(keys_to_track_again_, {}))
-      tracked_keys_.remember(client, key);
+      tracked_keys_.track_key(client, key);
     if (!tracked_keys_.uncacheable_keys.empty()) invalidate_uncacheable();
   }
 
@@ -88,19 +91,19 @@ class Invalidations {
     const auto notify_clients = [&](const StaleKeys& stale, const TrackedKeys::ClientIds& ids) {
       send_invalidation(shard, stale, ids);
     };
-    if (changed.has_all()) {
+    if (changed.all_keys_changed()) {
       invalidate_all();
     } else if (!changed.empty()) {
-      tracked_keys_.forget(changed, notify_clients);
+      tracked_keys_.invalidate_keys(changed, notify_clients);
     }
-    tracked_keys_.make_room(notify_clients);
+    tracked_keys_.evict_excess_keys(notify_clients);
   }
   void invalidate_all() {
-    tracked_keys_.forget_all();
+    tracked_keys_.untrack_all_keys();
     EncodedMessages texts;
     for (const std::uint64_t id : tracked_keys_.clients()) {
       Connection* const client = host_.connection_of(id);
-      if (client != nullptr) send(*client, nullptr, texts);
+      if (client != nullptr) send_or_hold_message(*client, nullptr, texts);
     }
   }
   // Sends an invalidation of the keys in `stale` to the clients `ids`. Skips clients that have
@@ -115,62 +118,64 @@ class Invalidations {
       if (!tracking.is_on() || (tracking.mode == Mode::kBroadcast) != stale.is_prefix_match)
         continue;
       const StaleKeys others =
-          tracking.skips_own_writes ? changed_by_others(group, stale, id) : StaleKeys{};
+          tracking.skips_own_writes ? keys_changed_by_others(group, stale, id) : StaleKeys{};
       if (!tracking.skips_own_writes || others.keys.size() == stale.keys.size()) {
-        send(*client, &stale, texts);
+        send_or_hold_message(*client, &stale, texts);
         continue;
       }
       if (!stale.is_prefix_match) keys_to_track_again_.emplace_back(id, stale.keys.front().first);
       EncodedMessages own_texts;
-      if (!others.keys.empty()) send(*client, &others, own_texts);
+      if (!others.keys.empty()) send_or_hold_message(*client, &others, own_texts);
     }
   }
   // Returns the keys in `stale` that the client has not changed itself, for NOLOOP.
-  [[nodiscard]] StaleKeys changed_by_others(GroupId group, const StaleKeys& stale,
-                                            std::uint64_t client) const {
+  [[nodiscard]] StaleKeys keys_changed_by_others(GroupId group, const StaleKeys& stale,
+                                                 std::uint64_t client) const {
     StaleKeys others = stale;
     std::erase_if(others.keys, [&](const auto& key) {
-      return tracked_keys_.has_written(group, key.second, client);
+      return tracked_keys_.is_entry_writer(group, key.second, client);
     });
     return others;
   }
   // Sends an invalidation to `client` or to its REDIRECT target. A null `stale` invalidates all
   // keys. With RESP2, only a target that has subscribed to a channel can receive the message.
-  void send(Connection& client, const StaleKeys* stale, EncodedMessages& texts) {
-    const std::uint64_t redirect = client.session().tracking.redirect;
+  void send_or_hold_message(Connection& client, const StaleKeys* stale, EncodedMessages& texts) {
+    const std::uint64_t redirect = client.session().tracking.redirect_client_id;
     Connection* const receiver = redirect == 0 ? &client : host_.connection_of(redirect);
     if (receiver == nullptr) {
-      client.mark_redirect_broken();
+      client.on_tracking_redirect_broken();
       return host_.schedule_connection(client.session().id);
     }
     const bool is_push = receiver->session().protocol == resp::Protocol::kResp3;
-    const bool listens = redirect != 0 && receiver->session().subscriber.has_any();
+    const bool listens = redirect != 0 && receiver->session().subscriber.has_subscriptions();
     if (!is_push && !listens) return;
     SharedText& text = texts[is_push ? 0 : 1];
     if (!text) {
       const auto form = is_push ? InvalidationForm::kPush : InvalidationForm::kChannel;
-      text = host_.shared(encode_invalidation(stale, form));
+      text = host_.make_shared_text(encode_invalidation(stale, form));
     }
     // With REDIRECT, delay the invalidation until the client's pending requests are answered,
     // because their replies may contain the old value. Don't wait for a blocked request such as
     // BLPOP, which may never end.
-    const bool must_hold = redirect != 0 && !client.idle() && !client.waits_for_keys();
+    const bool must_hold =
+        redirect != 0 && !client.is_idle() && !client.is_oldest_request_blocked();
     if (must_hold)
       return held_messages_.push_back(
-          {client.session().id, client.requests_enqueued(), redirect, text});
-    receiver->send_message(text);
+          {client.session().id, client.enqueued_request_count(), redirect, text});
+    receiver->send_push_message(text);
     host_.schedule_connection(receiver->session().id);
   }
   // Sends the delayed invalidation messages that no longer have to wait for earlier replies.
   void send_held_messages() {
     std::erase_if(held_messages_, [this](const HeldMessage& held) {
       const Connection* const client = host_.connection_of(held.client);
-      const bool must_hold = client != nullptr && client->answered() < held.required_reply_count &&
-                             !client->waits_for_keys();
+      const bool must_hold = client != nullptr &&
+                             client->answered_request_count() < held.required_reply_count &&
+                             !client->is_oldest_request_blocked();
       if (must_hold) return false;
       Connection* const receiver = host_.connection_of(held.receiver);
       if (receiver != nullptr) {
-        receiver->send_message(held.text);
+        receiver->send_push_message(held.text);
         host_.schedule_connection(held.receiver);
       }
       return true;
@@ -184,7 +189,7 @@ class Invalidations {
       StaleKeys stale;
       if (key) stale.keys.emplace_back(*key, Index{});
       EncodedMessages texts;
-      send(*client, key ? &stale : nullptr, texts);
+      send_or_hold_message(*client, key ? &stale : nullptr, texts);
     }
   }
 

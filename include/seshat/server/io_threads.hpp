@@ -51,22 +51,22 @@ class IoThread {
   IoThread& operator=(const IoThread&) = delete;
 
   // Returns the io_context on which to accept sockets that this thread will serve.
-  [[nodiscard]] asio::io_context& context() { return sockets_.context(); }
+  [[nodiscard]] asio::io_context& context() { return sockets_.io_context(); }
   // Increments this thread's client count. close() decrements the count.
   void add_client() { ++client_count_; }
   // Returns the number of clients assigned to this thread.
-  [[nodiscard]] std::size_t clients() const { return client_count_; }
+  [[nodiscard]] std::size_t client_count() const { return client_count_; }
 
-  // read(), write() and finish() queue the ClientSockets operation of the same name for the I/O
+  // read(), write() and half_close() queue the ClientSockets operation of the same name for the I/O
   // thread. The operation starts at the next submit_tasks().
-  void read(ClientPtr client) { add(Task::What::kRead, std::move(client)); }
-  void write(ClientPtr client) { add(Task::What::kWrite, std::move(client)); }
+  void read(ClientPtr client) { queue_task(Task::Kind::kRead, std::move(client)); }
+  void write(ClientPtr client) { queue_task(Task::Kind::kWrite, std::move(client)); }
   // Queues a shutdown of the socket's sending side.
-  void finish(ClientPtr client) { add(Task::What::kFinish, std::move(client)); }
+  void half_close(ClientPtr client) { queue_task(Task::Kind::kHalfClose, std::move(client)); }
   // Queues the closing of the socket. No other call for this client may follow.
   void close(ClientPtr client) {
     --client_count_;
-    add(Task::What::kClose, std::move(client));
+    queue_task(Task::Kind::kClose, std::move(client));
   }
   // Hands the queued socket operations to the I/O thread.
   void submit_tasks() { tasks_.push_all(unsubmitted_tasks_); }
@@ -78,19 +78,19 @@ class IoThread {
  private:
   // A socket operation that the event loop asks this thread to perform.
   struct Task {
-    enum class What : std::uint8_t { kRead, kWrite, kFinish, kClose };
-    What what = What::kRead;
+    enum class Kind : std::uint8_t { kRead, kWrite, kHalfClose, kClose };
+    Kind kind = Kind::kRead;
     ClientPtr client;
   };
 
   // Queues a socket task, which is submitted to the I/O thread later.
-  void add(Task::What what, ClientPtr client) {
+  void queue_task(Task::Kind what, ClientPtr client) {
     unsubmitted_tasks_.push_back({what, std::move(client)});
   }
   // Runs the I/O thread's loop until stop(). `name` becomes the thread's name.
   void run(const std::string& name);
   void perform_tasks() {
-    tasks_.take(current_tasks_);
+    tasks_.take_all(current_tasks_);
     for (Task& task : current_tasks_) perform(task);
     current_tasks_.clear();
   }
@@ -138,10 +138,10 @@ class IoThreads {
   // Returns the io_context on which to accept a socket for `thread`. If `thread` is null, returns
   // the event loop's context.
   [[nodiscard]] asio::io_context& context(IoThread* thread) {
-    return thread != nullptr ? thread->context() : sockets_.context();
+    return thread != nullptr ? thread->context() : sockets_.io_context();
   }
 
-  // read(), write() and finish() run the ClientSockets operation of the same name. If the client
+  // read(), write() and half_close() run the ClientSockets operation of the same name. If the client
   // has an I/O thread, the operation starts at the next submit_tasks().
   void read(const ClientPtr& client) {
     client->thread != nullptr ? client->thread->read(client) : sockets_.read(*client);
@@ -151,8 +151,8 @@ class IoThreads {
     client->thread->write(client);
     return false;
   }
-  void finish(const ClientPtr& client) {
-    client->thread != nullptr ? client->thread->finish(client) : sockets_.finish(*client);
+  void half_close(const ClientPtr& client) {
+    client->thread != nullptr ? client->thread->half_close(client) : sockets_.half_close(*client);
   }
   // Closes the client's socket. Returns true if it was closed at once. Otherwise the client's I/O
   // thread closes the socket later and reports that with a SocketEvent.
@@ -160,7 +160,7 @@ class IoThreads {
 
   // Handles the events of the sockets that the event loop serves itself, without an I/O thread.
   void serve_sockets() {
-    sockets_.take(socket_events_);
+    sockets_.poll_events(socket_events_);
     for (SocketEvent& event : socket_events_) handle_event_(event);
     socket_events_.clear();
   }
@@ -179,12 +179,12 @@ class IoThreads {
   // schedules the remaining events for the next iteration.
   void handle_thread_events() {
     for (; event_budget_ > 0; --event_budget_) {
-      if (next_event_ == thread_events_.size()) {
-        mailbox_.take(thread_events_);
-        next_event_ = 0;
+      if (next_event_index_ == thread_events_.size()) {
+        mailbox_.take_all(thread_events_);
+        next_event_index_ = 0;
         if (thread_events_.empty()) return;
       }
-      handle_event_(thread_events_[next_event_++]);
+      handle_event_(thread_events_[next_event_index_++]);
     }
   }
 
@@ -196,7 +196,7 @@ class IoThreads {
 
   Mailbox<SocketEvent> mailbox_;
   std::vector<SocketEvent> thread_events_;  // events taken from mailbox_
-  std::size_t next_event_ = 0;              // first unhandled index in thread_events_
+  std::size_t next_event_index_ = 0;        // first unhandled index in thread_events_
   // The number of I/O thread events that the current event loop iteration may still handle.
   int event_budget_ = kMaxHandlersPerIteration;
 };
@@ -224,8 +224,8 @@ inline void IoThread::run(const std::string& name) {
   const auto keeps_running = asio::make_work_guard(io_);
   while (!stopping_) {
     io_.run_one();
-    if (!sockets_.watch().has_results()) run_ready_handlers(io_);
-    sockets_.take(completed_events_);
+    if (!sockets_.socket_poller().has_results()) run_ready_handlers(io_);
+    sockets_.poll_events(completed_events_);
     events_.push_all(completed_events_);
     if (sockets_.has_pending_work()) asio::post(io_, [] {});
   }
@@ -234,17 +234,17 @@ inline void IoThread::run(const std::string& name) {
 inline void IoThread::perform(Task& task) {
   ClientSocket& client = *task.client;
   asio::error_code error;
-  switch (task.what) {
-    case Task::What::kRead:
+  switch (task.kind) {
+    case Task::Kind::kRead:
       return sockets_.read(client);
-    case Task::What::kWrite:
+    case Task::Kind::kWrite:
       if (!sockets_.write(client, error)) return;
-      return sockets_.add_event({SocketEvent::What::kWritten, std::move(task.client), error});
-    case Task::What::kFinish:
-      return sockets_.finish(client);
-    case Task::What::kClose:
+      return sockets_.add_event({SocketEvent::Kind::kWritten, std::move(task.client), error});
+    case Task::Kind::kHalfClose:
+      return sockets_.half_close(client);
+    case Task::Kind::kClose:
       sockets_.close(client);
-      return sockets_.add_event({SocketEvent::What::kClosed, std::move(task.client)});
+      return sockets_.add_event({SocketEvent::Kind::kClosed, std::move(task.client)});
   }
 }
 
@@ -254,7 +254,7 @@ inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> h
     : loop_(loop),
       handle_event_(std::move(handle)),
       mailbox_([this] { loop_.post([this] { handle_thread_events(); }); }, 0) {
-  loop_.set_socket_watch(sockets_.watch());
+  loop_.set_socket_watch(sockets_.socket_poller());
 }
 
 // Returns the I/O thread with the fewest clients, or null if the event loop should serve the
@@ -262,11 +262,11 @@ inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> h
 // threads would mostly wait for each other. With more I/O threads, the event loop serves no
 // sockets, because executing requests keeps it busy.
 inline IoThread* IoThreads::thread_for_new_client(std::size_t clients) const {
-  const auto least_loaded =
-      std::min_element(threads_.begin(), threads_.end(),
-                       [](const auto& a, const auto& b) { return a->clients() < b->clients(); });
+  const auto least_loaded = std::min_element(
+      threads_.begin(), threads_.end(),
+      [](const auto& a, const auto& b) { return a->client_count() < b->client_count(); });
   if (least_loaded == threads_.end()) return nullptr;
-  const std::size_t thread_clients = (*least_loaded)->clients();
+  const std::size_t thread_clients = (*least_loaded)->client_count();
   if (threads_.size() == 1 && clients - thread_clients <= thread_clients) return nullptr;
   return least_loaded->get();
 }
@@ -282,7 +282,7 @@ inline bool IoThreads::close(const ClientPtr& client) {
 
 inline void IoThreads::submit_tasks() {
   for (const auto& thread : threads_) thread->submit_tasks();
-  if (sockets_.has_pending_work()) loop_.run_again();
+  if (sockets_.has_pending_work()) loop_.schedule_iteration();
   if (event_budget_ == 0) loop_.post([this] { handle_thread_events(); });
   event_budget_ = kMaxHandlersPerIteration;
 }

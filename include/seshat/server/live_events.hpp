@@ -2,8 +2,8 @@
 // seshat/server/live_events.hpp - what this node tells its HTTP endpoint: metrics, and events as
 // they happen.
 //
-//   Raft groups ── EventWriter ── wants()? ──> EventFeed ──> browsers
-//   requests of clients ────── wants()? ──────────┤
+//   Raft groups ── EventWriter ── wants_event()? ──> EventFeed ──> browsers
+//   requests of clients ────── wants_event()? ──────────┤
 //   members, figures ────── once a second ────────┘
 //
 // docs/events.md describes the events. They never contain keys or values.
@@ -46,25 +46,27 @@
 
 namespace seshat {
 
-[[nodiscard]] inline ServerMetrics read_metrics(const LocalNode& node, const ServerControl& server,
-                                                const Clients& clients) {
+[[nodiscard]] inline ServerMetrics collect_server_metrics(const LocalNode& node,
+                                                          const ServerControl& server,
+                                                          const Clients& clients) {
   const ServerStats& stats = server.stats;
   ServerMetrics metrics;
   metrics.node = node.view().metrics();
-  metrics.commands.reserve(stats.commands().size());
-  for (const auto& [name, command] : stats.commands()) {
-    if (command.took.count() == 0) continue;  // every call of this command was refused
-    metrics.commands.push_back({name, command.took, command.failed});
+  metrics.commands.reserve(stats.stats_by_command().size());
+  for (const auto& [name, command] : stats.stats_by_command()) {
+    if (command.latencies.count() == 0) continue;  // every call of this command was refused
+    metrics.commands.push_back({name, command.latencies, command.failed_calls});
   }
-  metrics.refused_requests = stats.refused();
+  metrics.refused_requests = stats.refused_request_count();
   metrics.blocked_clients = clients.blocked_count();
   metrics.requests_in_flight =
-      stats.in_flight - std::min<std::uint64_t>(stats.in_flight, metrics.blocked_clients);
+      stats.requests_in_flight -
+      std::min<std::uint64_t>(stats.requests_in_flight, metrics.blocked_clients);
   metrics.keyspace_hits = stats.keyspace_hits;
   metrics.keyspace_misses = stats.keyspace_misses;
   for (const SubscriptionKind kind :
        {SubscriptionKind::kChannel, SubscriptionKind::kPattern, SubscriptionKind::kShardChannel}) {
-    metrics.subscribed_channels_and_patterns += server.subscriptions.count(kind);
+    metrics.subscribed_channels_and_patterns += server.subscriptions.subscribed_name_count(kind);
   }
   metrics.messages_delivered = stats.messages_delivered;
   metrics.clients = clients.count();
@@ -96,23 +98,23 @@ class LiveEvents final : private EventSink {
   LiveEvents& operator=(const LiveEvents&) = delete;
 
   // Starts or stops producing events. `listens` says whether any HTTP client reads them.
-  void listen(bool listens, std::uint64_t now_ms) {
+  void set_enabled(bool listens, std::uint64_t now_ms) {
     if (listens == writer_.has_value()) return;
     if (!listens) {
-      environment_.node.recorder().forward_events_to(nullptr);
+      environment_.node.raft_recorder().forward_events_to(nullptr);
       environment_.stats.on_answered = {};
       return writer_.reset();
     }
     const Clock& clock = environment_.node.view().clock();
     EventSink& sink = *this;
     writer_.emplace(
-        environment_.id, [&clock] { return EventWriter::Time{wall_clock_us(), clock.now_ms()}; },
-        sink);
-    environment_.node.recorder().forward_events_to(&*writer_);
+        environment_.id,
+        [&clock] { return EventWriter::ClockReadings{wall_clock_us(), clock.now_ms()}; }, sink);
+    environment_.node.raft_recorder().forward_events_to(&*writer_);
     environment_.stats.on_answered = [this](const ServerStats::RequestSummary& request) {
-      write_request(request);
+      write_request_events(request);
     };
-    baseline_totals_ = totals();
+    baseline_totals_ = request_totals();
     last_update_at_ms_ = now_ms;
     const Topology topology = environment_.node.view().topology();
     update_endpoint_members(topology);
@@ -127,8 +129,8 @@ class LiveEvents final : private EventSink {
     if (writer_) write_overview(topology, elapsed_ms);
   }
   // Writes the event that announces the end of the process.
-  void stop() {
-    if (writer_) write(EventKind::kStop, line(EventKind::kStop).finish());
+  void write_stop_event() {
+    if (writer_) write(EventKind::kStop, begin_event_line(EventKind::kStop).finish());
   }
 
  private:
@@ -140,17 +142,17 @@ class LiveEvents final : private EventSink {
   static constexpr unsigned kMaxEventsPerKind = 20;
 
   // Counts of successful requests, and request latencies, since the node started.
-  struct Totals {
+  struct RequestTotals {
     std::uint64_t reads = 0;
     std::uint64_t writes = 0;
-    Histogram took;
+    Histogram latencies;
   };
 
   // ---- EventSink
-  [[nodiscard]] bool wants(EventKind kind) override {
-    if (!is_frequent(kind)) return true;
+  [[nodiscard]] bool wants_event(EventKind kind) override {
+    if (!is_rate_limited(kind)) return true;
     const std::uint64_t slice = wall_clock_us() / kRateWindowUs;
-    if (std::exchange(rate_window_, slice) != slice) {
+    if (std::exchange(rate_window_index_, slice) != slice) {
       events_in_window_ = {};
       write_dropped_count();
     }
@@ -159,11 +161,11 @@ class LiveEvents final : private EventSink {
     return false;
   }
   void write(EventKind /*kind*/, std::string_view line) override {
-    environment_.endpoint.events().write(line);
+    environment_.endpoint.event_feed().write(line);
   }
 
   // Returns whether events of this kind are so frequent that they are rate-limited.
-  [[nodiscard]] static bool is_frequent(EventKind kind) {
+  [[nodiscard]] static bool is_rate_limited(EventKind kind) {
     switch (kind) {
       case EventKind::kSent:
       case EventKind::kReceived:
@@ -194,19 +196,19 @@ class LiveEvents final : private EventSink {
     if (request.is_write || find_command(kv::commands(), request.command) == nullptr) return;
     // Hide the read by adding it to the baseline, which the next statistics event subtracts.
     if (request.error.empty()) ++baseline_totals_.reads;
-    baseline_totals_.took.add(request.took_us);
+    baseline_totals_.latencies.add(request.took_us);
   }
   // Writes two events for an answered request: its arrival, with the time at which the request
   // began, and its reply.
-  void write_request(const ServerStats::RequestSummary& request) {
+  void write_request_events(const ServerStats::RequestSummary& request) {
     if (request.client_name.starts_with(kToolClientNamePrefix))
       return exclude_tool_request(request);
-    if (!wants(EventKind::kRequest)) return;
+    if (!wants_event(EventKind::kRequest)) return;
     const std::uint64_t number = next_request_id_++;
     const std::uint64_t now_us = wall_clock_us();
     const auto write = [&](std::uint64_t time_us, EventKind kind, auto add_details) {
       EventLine line(time_us, {.node = environment_.id}, kind);
-      line.add("client", request.client).add("request", number);
+      line.add("client", request.client_address).add("request", number);
       add_details(line);
       this->write(kind, line.finish());
     };
@@ -220,7 +222,7 @@ class LiveEvents final : private EventSink {
     });
   }
   // Begins the JSON line of an event that happens now on this node.
-  [[nodiscard]] EventLine line(EventKind kind) const {
+  [[nodiscard]] EventLine begin_event_line(EventKind kind) const {
     return {wall_clock_us(), {.node = environment_.id}, kind};
   }
   // Tells the HTTP endpoint which addresses may serve web pages that read this node's events.
@@ -232,13 +234,13 @@ class LiveEvents final : private EventSink {
     if (!environment_.page_addr.empty()) members.push_back(environment_.page_addr);
     if (members == member_http_addrs_) return;
     member_http_addrs_ = members;
-    environment_.endpoint.set_members(std::move(members));
+    environment_.endpoint.set_member_addresses(std::move(members));
   }
   // Writes the periodic overview: members, Raft states and statistics. `elapsed_ms` is the time
   // since the previous overview, or 0 for the first.
   void write_overview(const Topology& topology, std::uint64_t elapsed_ms) {
     write_dropped_count();
-    environment_.endpoint.events().begin_overview();
+    environment_.endpoint.event_feed().begin_state_dump();
     write_cluster_event(topology);
     environment_.node.view().for_each_group(
         [&](GroupId group, const raft::Raft& raft) { writer_->write_state(group, raft); });
@@ -254,7 +256,7 @@ class LiveEvents final : private EventSink {
       append_quoted(nodes, node.host.empty() ? "" : join_address(node.host, node.port));
       nodes += '}';
     }
-    EventLine line = this->line(EventKind::kCluster);
+    EventLine line = this->begin_event_line(EventKind::kCluster);
     line.add_json("nodes", nodes + "]");
     if (topology.shards.size() > 1 || topology.moves.is_active)
       line.add_json("shards", shards_json(topology));
@@ -275,21 +277,21 @@ class LiveEvents final : private EventSink {
         replicas += (replicas.empty() ? "" : ",") + std::to_string(node.value);
       }
       json += (json.empty() ? "[{\"shard\":" : ",{\"shard\":") + std::to_string(shard.id.value) +
-              ",\"leader\":" + std::to_string(shard.is_led ? shard.leader.value : 0) +
+              ",\"leader\":" + std::to_string(shard.has_leader ? shard.leader.value : 0) +
               ",\"replicas\":[" + replicas + "]}";
     }
     return json + "]";
   }
   // Emits a statistics event with the request rates and latencies of the last `elapsed_ms`.
   void write_statistics(std::uint64_t elapsed_ms) {
-    const Totals before = std::exchange(baseline_totals_, totals());
+    const RequestTotals before = std::exchange(baseline_totals_, request_totals());
     // Converts two readings of a counter to a rate. The counter may have restarted at 0 in between,
     // after CONFIG RESETSTAT.
     const auto per_sec = [&](std::uint64_t now, std::uint64_t then) {
       return (now < then ? now : now - then) * 1000 / elapsed_ms;
     };
-    const Histogram took = baseline_totals_.took.since(before.took);
-    EventLine line = this->line(EventKind::kFigures);
+    const Histogram took = baseline_totals_.latencies.delta_since(before.latencies);
+    EventLine line = this->begin_event_line(EventKind::kFigures);
     line.add("writes", per_sec(baseline_totals_.writes, before.writes));
     line.add("reads", per_sec(baseline_totals_.reads, before.reads));
     line.add_time("p50", took.percentile_us(500)).add_time("p99", took.percentile_us(990));
@@ -301,12 +303,12 @@ class LiveEvents final : private EventSink {
     line.add("lag", environment_.node.view().metrics().entries_behind);
     line.add("all_writes", baseline_totals_.writes);
     if (const auto metrics = environment_.sql_metrics()) {
-      line.add("sql", role_of(*metrics)).add("sql_primary", metrics->primary);
+      line.add("sql", sql_role_name(*metrics)).add("sql_primary", metrics->primary_node_id);
       line.add("sql_commits_wait", metrics->are_commits_blocked);
     }
     write(EventKind::kFigures, line.finish());
   }
-  [[nodiscard]] static std::string_view role_of(const sql::Metrics& metrics) {
+  [[nodiscard]] static std::string_view sql_role_name(const sql::Metrics& metrics) {
     if (metrics.is_primary) return "primary";
     return metrics.has_copy ? "replica" : "no copy";
   }
@@ -314,17 +316,17 @@ class LiveEvents final : private EventSink {
   void write_dropped_count() {
     if (dropped_events_ == 0) return;
     const std::uint64_t count = std::exchange(dropped_events_, 0);
-    write(EventKind::kLeftOut, line(EventKind::kLeftOut).add("count", count).finish());
+    write(EventKind::kLeftOut, begin_event_line(EventKind::kLeftOut).add("count", count).finish());
   }
   // Returns the read count, write count and latencies, summed over all commands that access keys.
-  [[nodiscard]] Totals totals() const {
-    Totals totals;
-    for (const auto& [name, stats] : environment_.stats.commands()) {
+  [[nodiscard]] RequestTotals request_totals() const {
+    RequestTotals totals;
+    for (const auto& [name, stats] : environment_.stats.stats_by_command()) {
       const Command* command = find_command(kv::commands(), name);
       if (command == nullptr) continue;  // count only commands on keys
       const bool is_write = (command->flags & kWrite) != 0;
-      (is_write ? totals.writes : totals.reads) += stats.took.count() - stats.failed;
-      totals.took.add(stats.took);
+      (is_write ? totals.writes : totals.reads) += stats.latencies.count() - stats.failed_calls;
+      totals.latencies.add(stats.latencies);
     }
     return totals;
   }
@@ -333,11 +335,11 @@ class LiveEvents final : private EventSink {
   std::optional<EventWriter> writer_;    // set while an HTTP client reads the events
   std::uint64_t last_update_at_ms_ = 0;  // time of the last periodic update in tick()
   std::vector<std::string>
-      member_http_addrs_;   // members' HTTP addresses, as last given to the endpoint
-  Totals baseline_totals_;  // totals at the time of the last statistics event
+      member_http_addrs_;          // members' HTTP addresses, as last given to the endpoint
+  RequestTotals baseline_totals_;  // totals at the time of the last statistics event
   std::uint64_t next_request_id_ = 1;
 
-  std::uint64_t rate_window_ = 0;  // current rate limit window: Unix time / kRateWindowUs
+  std::uint64_t rate_window_index_ = 0;  // current rate limit window: Unix time / kRateWindowUs
   std::array<unsigned, kEventNames.size()>
       events_in_window_{};  // event counts by kind in the current rate limit window
   std::uint64_t dropped_events_ = 0;

@@ -2,9 +2,9 @@
 // seshat/server/message_backlog.hpp - spreads the search for subscribers over iterations of the
 // event loop.
 //
-//   deliver(message) ──> Subscriptions::match() ──> send(message, pattern, clients)
+//   deliver(message) ──> Subscriptions::visit_receivers() ──> send_to_subscribers(message, pattern, clients)
 //        │                        ^
-//        └── is_busy() ──> backlog ── next_iteration()
+//        └── is_busy() ──> backlog ── begin_iteration()
 //
 // Every message is compared with every pattern. With many or slow patterns, or many messages at
 // once, that can take minutes. So each iteration does about 10 ms of this work, and the remaining
@@ -43,7 +43,7 @@ class MessageBacklog {
   MessageBacklog(const Subscriptions& subscriptions, Send send)
       : subscriptions_(subscriptions), send_(std::move(send)) {}
 
-  // Returns whether new messages have to wait for next_iteration().
+  // Returns whether new messages have to wait for begin_iteration().
   [[nodiscard]] bool is_busy() const {
     return match_steps_ >= kMatchStepsPerIteration || !queued_messages_.empty();
   }
@@ -53,30 +53,30 @@ class MessageBacklog {
   std::size_t deliver(const PublishedMessage& message) {
     Subscriptions::MatchCursor search;
     const std::size_t receivers =
-        is_busy() ? channel_subscriber_count(message) : send(message, search);
+        is_busy() ? channel_subscriber_count(message) : send_to_subscribers(message, search);
     if (!search.has_ended) enqueue(message, std::move(search));
     return receivers;
   }
   // Returns the number of receivers that deliver() would report, without sending the message.
-  [[nodiscard]] std::size_t count(const PublishedMessage& message) {
+  [[nodiscard]] std::size_t count_receivers(const PublishedMessage& message) {
     if (is_busy()) return channel_subscriber_count(message);
     Subscriptions::MatchCursor search;
     std::size_t receivers = 0;
-    match_steps_ +=
-        subscriptions_.match(message, search, kMatchStepsPerIteration,
-                             [&](const auto*, const auto& ids) { receivers += ids.size(); });
+    match_steps_ += subscriptions_.visit_receivers(
+        message, search, kMatchStepsPerIteration,
+        [&](const auto*, const auto& ids) { receivers += ids.size(); });
     return receivers;
   }
 
   // Resets the work budget and delivers queued messages. Call it once per event loop iteration.
-  void next_iteration() {
+  void begin_iteration() {
     match_steps_ = 0;
     while (!queued_messages_.empty() && match_steps_ < kMatchStepsPerIteration) {
       QueuedMessage& next = queued_messages_.front();
-      const PublishedMessage message{next.channel, next.text, next.is_sharded, next.by_tls};
+      const PublishedMessage message{next.channel, next.text, next.is_sharded, next.tls_filter};
       match_steps_ += Subscriptions::kStepsPerDelivery;
-      (void)send(message, next.search);
-      if (!next.search.has_ended) return;
+      (void)send_to_subscribers(message, next.match_cursor);
+      if (!next.match_cursor.has_ended) return;
       size_bytes_ -= size_of(message);
       queued_messages_.pop_front();
     }
@@ -89,26 +89,26 @@ class MessageBacklog {
     std::string channel;
     std::string text;
     bool is_sharded;
-    std::optional<bool> by_tls;
-    Subscriptions::MatchCursor search;
+    std::optional<bool> tls_filter;
+    Subscriptions::MatchCursor match_cursor;
   };
 
   [[nodiscard]] static std::size_t size_of(const PublishedMessage& message) {
     return sizeof(QueuedMessage) + message.channel.size() + message.text.size();
   }
   [[nodiscard]] std::size_t channel_subscriber_count(const PublishedMessage& message) const {
-    return subscriptions_.subscribers(message.kind(), message.channel);
+    return subscriptions_.subscriber_count(message.kind(), message.channel);
   }
   // Sends the message to matching subscribers and returns their number. A single message may spend
   // as much work on pattern matching as a whole event loop iteration may. So matching nearly always
   // finishes here, and the reply to PUBLISH counts all receivers.
-  [[nodiscard]] std::size_t send(const PublishedMessage& message,
-                                 Subscriptions::MatchCursor& search) {
+  [[nodiscard]] std::size_t send_to_subscribers(const PublishedMessage& message,
+                                                Subscriptions::MatchCursor& search) {
     std::size_t receivers = 0;
     const auto visit = [&](const std::string* pattern, const Subscriptions::ClientIds& ids) {
       receivers += send_(message, pattern, ids);
     };
-    match_steps_ += subscriptions_.match(message, search, kMatchStepsPerIteration, visit);
+    match_steps_ += subscriptions_.visit_receivers(message, search, kMatchStepsPerIteration, visit);
     return receivers;
   }
   void enqueue(const PublishedMessage& message, Subscriptions::MatchCursor search) {
@@ -118,7 +118,7 @@ class MessageBacklog {
     }
     size_bytes_ += size_of(message);
     queued_messages_.push_back({std::string(message.channel), std::string(message.text),
-                                message.is_sharded, message.by_tls, std::move(search)});
+                                message.is_sharded, message.tls_filter, std::move(search)});
   }
 
   const Subscriptions& subscriptions_;

@@ -93,9 +93,9 @@ class RedisServer final : public Server,
 
   // ---- Server
   [[nodiscard]] Result<void> run() override;
-  void execute(std::string requests, Answer answer) override {
+  void execute(std::string requests, ReplyCallback answer) override {
     loop_.post([this, requests = std::move(requests), answer = std::move(answer)]() mutable {
-      clients_->execute(std::move(requests), std::move(answer));
+      clients_->execute_in_process(std::move(requests), std::move(answer));
     });
   }
   void stop() override;
@@ -104,15 +104,16 @@ class RedisServer final : public Server,
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
   static constexpr std::uint64_t kTimeForFinalRepliesMs =
       500;  // part of that timeout reserved for replies
-  static constexpr std::uint64_t kWaitLogPeriodMs = 1000;  // minimum gap between "not ready" logs
+  static constexpr std::uint64_t kNotReadyLogIntervalMs =
+      1000;  // minimum gap between "not ready" logs
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
               ReloadSettings reload);
   // Binds the client ports.
-  [[nodiscard]] Result<void> bind();
+  [[nodiscard]] Result<void> bind_client_ports();
   [[nodiscard]] Result<void> open_http();
   // Sets up tracing, client handling and ACL users, then opens the Redis and SQL ports.
-  [[nodiscard]] Result<void> open();
+  [[nodiscard]] Result<void> start_services();
   // Opens the SQL service, if SQL is enabled.
   [[nodiscard]] Result<void> open_sql();
   // Tells the SQL service whether access to Redis keys is restricted. Also retries a shutdown that
@@ -120,7 +121,7 @@ class RedisServer final : public Server,
   void tick_sql();
 
   // Starts an asynchronous loop that accepts connections on `listener`.
-  void await_client(ClientListener& listener);
+  void start_accept_loop(ClientListener& listener);
   void accept_clients();
   // Logs that the node is ready for clients, or what it still waits for.
   void report_readiness();
@@ -128,8 +129,8 @@ class RedisServer final : public Server,
     signals_.async_wait([this](const asio::error_code& error, int signal) {
       if (error) return;
       await_signals();
-      if (signal != SIGINT && signal != SIGTERM) return reload();
-      loop_.bind([this] { begin_shutdown(); })();
+      if (signal != SIGINT && signal != SIGTERM) return reload_config();
+      loop_.wrap_handler([this] { begin_shutdown(); })();
     });
   }
   void begin_shutdown();
@@ -144,17 +145,19 @@ class RedisServer final : public Server,
   // Passes a changed shard map to the clients, and records whether an election is in progress.
   // Resumes the requests that waited for a leader once the election has ended or timed out.
   void refresh_cluster_state() {
-    if (routing().is_known() && map_epoch_ != routing().routing_epoch())
-      clients_->use_map(live_, !std::exchange(map_epoch_, routing().routing_epoch()));
+    if (routing().has_shard_map() && routing_epoch_ != routing().routing_epoch())
+      clients_->apply_shard_map(live_config_,
+                                !std::exchange(routing_epoch_, routing().routing_epoch()));
     const bool awaited = std::exchange(access.awaits_leader, node_->check_pending_elections());
-    if (awaited && !access.awaits_leader) clients_->resume_paused();
+    if (awaited && !access.awaits_leader) clients_->resume_paused_clients();
   }
   void announce_leaders();
   // Disconnects blocked and subscribed clients, which can't notice that this node is partitioned.
-  void disconnect_passive_clients() {
+  void disconnect_waiting_clients() {
     Session nobody;
     const std::uint64_t count = kill_sessions(
-        [](const Session& each) { return each.is_blocked || each.subscriber.has_any(); }, nobody);
+        [](const Session& each) { return each.is_blocked || each.subscriber.has_subscriptions(); },
+        nobody);
     if (count != 0)
       logger_.warn("disconnects clients that wait or subscribe, because it has no leader",
                    {{"clients", count}});
@@ -163,18 +166,19 @@ class RedisServer final : public Server,
   // ---- EventLoop::Owner
   [[nodiscard]] std::uint64_t clock_ms() const override { return node_->view().clock().now_ms(); }
   void handle_pending_work() override {
-    node_->drain();
+    node_->process_events();
     refresh_cluster_state();
-    if (node_->publishing().has_messages()) loop_.run_again();  // serve_sockets() delivers them
+    if (node_->publishing().has_undelivered_messages())
+      loop_.schedule_iteration();  // serve_sockets() delivers them
   }
   void serve_sockets() override {
-    clients_->serve_sockets();
-    node_->publishing().deliver();
+    clients_->process_socket_events();
+    node_->publishing().deliver_received_messages();
     if (node_->was_removed()) begin_shutdown();
   }
   // Ends an iteration of the event loop: submits the node's pending work and serves the clients.
   void flush() override;
-  void iteration_ended(std::uint64_t duration_us) override {
+  void on_iteration_end(std::uint64_t duration_us) override {
     stats.longest_iteration_us = std::max(stats.longest_iteration_us, duration_us);
     if (http_) http_->record_loop_activity(now_ms());
     if (stats.latency.should_record(duration_us)) {
@@ -188,7 +192,8 @@ class RedisServer final : public Server,
   [[nodiscard]] bool is_done() const override {
     if (node_->failure()) return true;
     if (!is_shutting_down) return false;
-    return clock_ms() >= shutdown_deadline_ms_ || (clients_->are_drained() && node_->may_stop());
+    return clock_ms() >= shutdown_deadline_ms_ ||
+           (clients_->are_drained() && node_->is_ready_to_stop());
   }
   [[nodiscard]] bool is_stopping() const override {
     return is_shutting_down || node_->failure() || node_->was_removed();
@@ -200,13 +205,13 @@ class RedisServer final : public Server,
     return node_->view().cluster_status();
   }
   [[nodiscard]] const RoutingTable& routing() const override { return node_->store().routing(); }
-  [[nodiscard]] ShardUsage usage_of(GroupId shard) const override {
-    return node_->view().usage_of(shard);
+  [[nodiscard]] ShardUsage shard_usage(GroupId shard) const override {
+    return node_->view().shard_usage(shard);
   }
   [[nodiscard]] std::optional<std::size_t> caught_up_replicas(GroupId group) const override {
-    return node_->view().caught_up_replicas(group);
+    return node_->view().caught_up_replica_count(group);
   }
-  void begin_save() override { node_->begin_save(); }
+  void begin_save() override { node_->start_background_save(); }
   [[nodiscard]] const SaveStatus& save_status() const override { return node_->save_status(); }
   void append_info(std::string_view section, std::string& out) const override;
   [[nodiscard]] std::uint64_t now_ms() const override { return loop_.now_ms(); }
@@ -215,21 +220,21 @@ class RedisServer final : public Server,
   }
   [[nodiscard]] std::uint64_t wall_us() const override { return wall_clock_us(); }
   [[nodiscard]] std::vector<std::pair<std::string, std::string>> settings() const override {
-    auto all = all_settings(config_, live_);
+    auto all = all_settings(startup_config_, live_config_);
     ignored_settings_.append_to(all);
     return all;
   }
   [[nodiscard]] std::optional<std::string> change_settings(
       std::span<const std::string_view> names_and_values) override;
-  [[nodiscard]] std::optional<std::string> load_users() override {
-    if (config_.client.acl_file.empty()) return ServerControl::load_users();
+  [[nodiscard]] std::optional<std::string> reload_acl_file() override {
+    if (startup_config_.client.acl_file.empty()) return ServerControl::reload_acl_file();
     const Result<void> read = load_acl_file_users();
     if (read) return std::nullopt;
     return "ERR " + read.error().text + "; nothing was changed";
   }
   void administer_sql(Args words, const std::function<void(std::string)>& done) override {
     if (!sql_) return ServerControl::administer_sql(words, done);
-    sql_->administer({words.begin(), words.end()}, [this, done](std::string reply) {
+    sql_->run_admin_command({words.begin(), words.end()}, [this, done](std::string reply) {
       node_->store().post([done, reply = std::move(reply)] { done(reply); });
     });
   }
@@ -245,19 +250,19 @@ class RedisServer final : public Server,
     return clients_->unblock(client_id, with_error);
   }
   // Retries paused requests after a CLIENT PAUSE has begun, changed or ended.
-  void pause_changed() override { clients_->pause_changed(); }
+  void on_pause_changed() override { clients_->on_pause_changed(); }
   std::size_t publish(const PublishedMessage& message) override {
     const GroupId shard =
         message.database == 0 ? GroupId{} : routing().shard_of(message.database, 0);
     const bool is_next =
         node_->publishing().publish(message.is_sharded, message.channel, message.text, shard);
-    return is_next ? message_backlog_.deliver(message) : message_backlog_.count(message);
+    return is_next ? message_backlog_.deliver(message) : message_backlog_.count_receivers(message);
   }
   // Records that the script in log entry `entry` has published Pub/Sub messages.
   void note_script_published(GroupId group, Index entry) override {
-    node_->publishing().note_script_published(group, entry);
+    node_->publishing().on_script_published(group, entry);
   }
-  [[nodiscard]] bool may_publish() const override { return !message_backlog_.is_busy(); }
+  [[nodiscard]] bool can_publish_now() const override { return !message_backlog_.is_busy(); }
   [[nodiscard]] bool subscribe_to_other_nodes() override {
     return node_->publishing().try_resume_all_peers();
   }
@@ -272,43 +277,45 @@ class RedisServer final : public Server,
   }
   [[nodiscard]] bool has_subscribers() const override { return !subscriptions.empty(); }
   // Returns this node's answer to the encoded PUBSUB request `rpc`.
-  [[nodiscard]] std::string answer(std::string_view rpc) const override {
-    return pubsub_commands::answer(subscriptions, rpc);
+  [[nodiscard]] std::string answer_count_query(std::string_view rpc) const override {
+    return pubsub_commands::handle_subscriber_count_rpc(subscriptions, rpc);
   }
-  [[nodiscard]] std::shared_ptr<const ServerMetrics> metrics() const;
+  [[nodiscard]] std::shared_ptr<const ServerMetrics> collect_metrics() const;
 
   // ---- Settings
   void apply_live_settings();
   // Loads the users of client.acl_file. The file is short, so the event loop can read it.
   [[nodiscard]] Result<void> load_acl_file_users() {
-    if (config_.client.acl_file.empty()) return {};
-    const Result<AclFileUsers> users = read_acl_file(config_.client.acl_file, all_commands());
+    if (startup_config_.client.acl_file.empty()) return {};
+    const Result<AclFileUsers> users =
+        read_acl_file(startup_config_.client.acl_file, all_commands());
     if (!users) return users.error();
     access.users.set_acl_file_users(*users, all_commands());
-    clients_->renew_permissions();
+    clients_->refresh_permissions();
     return {};
   }
   void set_client_limit(std::size_t wanted);
   // Reads the configuration again, and applies the settings that can change without a restart.
-  void reload();
+  void reload_config();
   // Switches to new certificates and secrets. Returns the number of changes.
-  std::size_t use_credentials(Credentials reloaded) {
-    if (http_ && reloaded.http != credentials_.http) http_->set_tls(reloaded.http);
+  std::size_t apply_credentials(Credentials reloaded) {
+    if (http_ && reloaded.https_files != credentials_.https_files)
+      http_->set_tls(reloaded.https_files);
     const std::size_t changes = renew_credentials(logger_, credentials_, std::move(reloaded));
     if (sql_) sql_->set_tls(credentials_.sql_tls_context);
-    node_->set_security(credentials_.peers);
+    node_->set_peer_security(credentials_.peers);
     return changes;
   }
 
-  const Config& config_;  // configuration at startup
-  Config file_config_;    // configuration as last read from the file
-  Config live_;           // configuration in effect, including changes by CONFIG SET and SIGHUP
+  const Config& startup_config_;  // configuration at startup
+  Config file_config_;            // configuration as last read from the file
+  Config live_config_;  // configuration in effect, including changes by CONFIG SET and SIGHUP
   IgnoredSettings ignored_settings_;
   Logger logger_;
   const ReloadSettings reload_settings_;
   Credentials credentials_;  // certificates and secrets for new connections
 
-  EventLoop loop_{*this, kTickIntervalMs};
+  EventLoop loop_{*this, kMinTickIntervalMs};
   asio::signal_set signals_{loop_.context()};
   // Wakes the event loop when writes that were delayed for batching must be sent.
   LoopTimer batch_timer_{loop_};
@@ -317,32 +324,33 @@ class RedisServer final : public Server,
   ClientListener tls_listener_{loop_.context()};
   std::optional<TraceExporter> trace_exporter_;  // nullopt: traces are not exported
   std::unique_ptr<LocalNode> node_;
-  std::optional<Clients> clients_;  // all client connections; created by open()
+  std::optional<Clients> clients_;  // all client connections; created by start_services()
   MessageBacklog message_backlog_{
       subscriptions, [this](const auto& message, const auto* pattern, const auto& ids) {
-        return clients_->send_message(message, pattern, ids);
+        return clients_->send_to_subscribers(message, pattern, ids);
       }};
   // Gives the SQL server access to Redis keys.
-  std::optional<SqlKeys> sql_keys_;
+  std::optional<SqlRedisBridge> sql_redis_bridge_;
   std::unique_ptr<SqlServer> sql_;         // null unless sql.enabled is set
   std::unique_ptr<HttpEndpoint> http_;     // null if the node serves no HTTP
   std::string http_addr_;                  // address at which browsers reach http_, or empty
   std::optional<LiveEvents> live_events_;  // event feed of http_; nullopt without HTTP
 
-  std::optional<CpuShortage> cpu_shortage_;  // detects CPU starvation of the loop's thread
-  std::uint64_t started_ms_ = 0;
+  std::optional<CpuContentionDetector>
+      cpu_shortage_;  // detects CPU starvation of the loop's thread
+  std::uint64_t started_at_ms_ = 0;
   const std::string run_id_ = random_id();  // run_id in INFO; lets clients detect a restart
   bool accepts_clients_ = false;
   bool has_reported_ready_ = false;
-  std::optional<std::uint64_t> map_epoch_;  // epoch of the shard map that clients_ uses
-  std::string logged_wait_reason_;          // last logged reason why the node is not ready
+  std::optional<std::uint64_t> routing_epoch_;  // epoch of the shard map that clients_ uses
+  std::string logged_wait_reason_;              // last logged reason why the node is not ready
   std::uint64_t wait_logged_at_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
   // Whether the shutdown waits for another node to take over as the PostgreSQL primary.
   bool awaits_sql_handover_ = false;
-  // Limits disconnect_passive_clients() to one call per second during a network partition.
-  RateLimit disconnect_rate_limit_{1};
-  std::optional<CertificateWatch> certificates_;  // reloads changed TLS files during run()
+  // Limits disconnect_waiting_clients() to one call per second during a network partition.
+  RateLimiter disconnect_rate_limit_{1};
+  std::optional<CertificateWatcher> certificate_watcher_;  // reloads changed TLS files during run()
 };
 
 // =================================================================================================
@@ -357,7 +365,7 @@ inline Result<std::unique_ptr<RedisServer>> RedisServer::start(const Config& con
                                                                ReloadSettings reload) {
   std::unique_ptr<RedisServer> server(
       new RedisServer(config, credentials, logger, std::move(reload)));
-  if (Result<void> bound = server->bind(); !bound) return bound.error();
+  if (Result<void> bound = server->bind_client_ports(); !bound) return bound.error();
   if (Result<void> opened = server->open_http(); !opened) return opened.error();
   EventLoop& loop = server->loop_;
   Result<std::unique_ptr<LocalNode>> node =
@@ -366,20 +374,20 @@ inline Result<std::unique_ptr<RedisServer>> RedisServer::start(const Config& con
                 server->http_addr_);
   if (!node) return node.error();
   server->node_ = std::move(*node);
-  if (Result<void> opened = server->open(); !opened) return opened.error();
+  if (Result<void> opened = server->start_services(); !opened) return opened.error();
   return server;
 }
 
 inline RedisServer::RedisServer(const Config& config, const Credentials& credentials,
                                 const Logger& logger, ReloadSettings reload)
-    : config_(config),
+    : startup_config_(config),
       file_config_(config),
-      live_(config),
-      logger_(logger.with({{"node", config.node.id}})),
+      live_config_(config),
+      logger_(logger.with_fields({{"node", config.node.id}})),
       reload_settings_(std::move(reload)),
       credentials_(credentials) {
   set_client_limit(config.limits.max_concurrent_client_connections);
-  if (file_shares(config).store < FileShares::kSafeStoreFiles) {
+  if (open_file_budget(config).store < OpenFileBudget::kRecommendedStoreFiles) {
     logger_.warn(
         "the limit of open files is too low for the store, which may fail when it has more data: "
         "raise it (ulimit -n, or LimitNOFILE= of the service)",
@@ -397,55 +405,60 @@ inline RedisServer::~RedisServer() {
   node_.reset();
 }
 
-// Binds the client ports. Clients can't connect before open().
-inline Result<void> RedisServer::bind() {
-  if (config_.node.client_addr.empty()) return {};
-  const std::optional<HostPort> address = split_address(config_.node.client_addr);
-  if (!address) return Error{"node.client_addr " + config_.node.client_addr + " is not an address"};
-  if (!config_.client.tls_only) {
+// Binds the client ports. Clients can't connect before start_services().
+inline Result<void> RedisServer::bind_client_ports() {
+  if (startup_config_.node.client_addr.empty()) return {};
+  const std::optional<HostPort> address = split_address(startup_config_.node.client_addr);
+  if (!address)
+    return Error{"node.client_addr " + startup_config_.node.client_addr + " is not an address"};
+  if (!startup_config_.client.tls_only) {
     Result<void> done = plain_listener_.bind(address->host, address->port, "node.client_addr");
     if (!done) return done;
   }
-  if (config_.client.tls_port == 0) return {};
-  return tls_listener_.bind(address->host, config_.client.tls_port, "client.tls_port");
+  if (startup_config_.client.tls_port == 0) return {};
+  return tls_listener_.bind(address->host, startup_config_.client.tls_port, "client.tls_port");
 }
 
 // Opens the HTTP endpoint, early, so that liveness probes succeed while the data is being loaded.
 inline Result<void> RedisServer::open_http() {
   HttpEndpoint::Options options;
-  options.tls = credentials_.http;
-  options.request_metrics = [this] { loop_.post([this] { http_->publish(metrics()); }); };
-  options.listen = [this](bool listens) {
-    loop_.post([this, listens] { live_events_->listen(listens, now_ms()); });
+  options.tls = credentials_.https_files;
+  options.request_metrics = [this] {
+    loop_.post([this] { http_->publish_metrics(collect_metrics()); });
   };
-  Result<HttpPort> port = open_http_port(config_, loop_.context(), std::move(options), logger_);
+  options.set_events_enabled = [this](bool listens) {
+    loop_.post([this, listens] { live_events_->set_enabled(listens, now_ms()); });
+  };
+  Result<HttpPort> port =
+      open_http_port(startup_config_, loop_.context(), std::move(options), logger_);
   if (!port) return port.error();
   http_ = std::move(port->endpoint);
   http_addr_ = port->addr;
   return {};
 }
 
-inline Result<void> RedisServer::open() {
-  started_ms_ = clock_ms();
-  traces.start(node_->recorder());
-  if (const auto collector = split_address(config_.trace.otlp_addr)) {
+inline Result<void> RedisServer::start_services() {
+  started_at_ms_ = clock_ms();
+  traces.set_recorder(node_->raft_recorder());
+  if (const auto collector = split_address(startup_config_.trace.otlp_addr)) {
     trace_exporter_.emplace(*collector, logger_);
     traces.on_complete = [this](const RequestTrace& trace) { trace_exporter_->add(trace); };
   }
   clients_.emplace(Clients::Environment{loop_, node_->store(), *this, credentials_, logger_},
-                   config_);
+                   startup_config_);
   apply_live_settings();
   node_->publishing().set_subscribers(this);
   node_->set_remote_reader(&clients_->remote_reader());
-  apply_startup_settings(config_.client, logger_);
+  apply_startup_settings(startup_config_.client, logger_);
   if (http_) {
     live_events_.emplace(LiveEvents::Environment{
-        *http_, *node_, stats, *clients_, NodeId{config_.node.id}, config_.admin.page_addr,
+        *http_, *node_, stats, *clients_, NodeId{startup_config_.node.id},
+        startup_config_.admin.page_addr,
         [this] { return sql_ ? std::optional(sql_->metrics()) : std::nullopt; }});
   }
   if (Result<void> read = load_acl_file_users(); !read) return read;
   for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
-    if (Result<void> opened = listener->open(); !opened) return opened;
+    if (Result<void> opened = listener->start_listening(); !opened) return opened;
   }
   return open_sql();
 }
@@ -454,14 +467,14 @@ inline Result<void> RedisServer::open_sql() {
   sql::Group* group = node_->sql_group();
   if (group == nullptr) {
     std::error_code ignored;
-    if (std::filesystem::exists(config_.node.data_dir + "/sql", ignored)) {
+    if (std::filesystem::exists(startup_config_.node.data_dir + "/sql", ignored)) {
       logger_.warn("the data directory has an SQL database, but sql.enabled is not set");
     }
     return {};
   }
-  sql_keys_.emplace(*this, node_->store(), clients_->limits(), config_);
-  auto opened =
-      open_sql_server({config_, *group, *sql_keys_, credentials_.sql_tls_context}, logger_);
+  sql_redis_bridge_.emplace(*this, node_->store(), clients_->limits(), startup_config_);
+  auto opened = open_sql_server(
+      {startup_config_, *group, *sql_redis_bridge_, credentials_.sql_tls_context}, logger_);
   if (!opened) return opened.error();
   sql_ = *std::move(opened);
   return {};
@@ -478,14 +491,14 @@ inline Result<void> RedisServer::run() {
     systemd::notify_ready();
   }
   cpu_shortage_.emplace();
-  certificates_.emplace(config_, logger_, [this](Credentials renewed) {
+  certificate_watcher_.emplace(startup_config_, logger_, [this](Credentials renewed) {
     loop_.post([this, renewed]() mutable {
       renewed.peers.secrets = credentials_.peers.secrets;
-      use_credentials(std::move(renewed));
+      apply_credentials(std::move(renewed));
     });
   });
   loop_.run();
-  certificates_.reset();
+  certificate_watcher_.reset();
   if (node_->failure()) {
     // The node has failed. Send the pending replies, so clients learn the results of their writes.
     flush();
@@ -500,26 +513,26 @@ inline Result<void> RedisServer::run() {
 }
 
 inline void RedisServer::flush() {
-  node_->end_iteration();
+  node_->end_loop_iteration();
   refresh_cluster_state();
   const bool may_write = node_->end_write_pause();
   const bool was_busy = message_backlog_.is_busy();
-  message_backlog_.next_iteration();
+  message_backlog_.begin_iteration();
   const bool has_caught_up = was_busy && !message_backlog_.is_busy();
-  if (node_->publishing().take_all_resumed() || may_write || has_caught_up)
-    clients_->resume_paused();
+  if (node_->publishing().poll_resume_completed() || may_write || has_caught_up)
+    clients_->resume_paused_clients();
   clients_->serve();
-  node_->end_iteration();  // call again: serve() may have started further requests
+  node_->end_loop_iteration();  // call again: serve() may have started further requests
   clients_->end_iteration();
   if (message_backlog_.is_busy()) {
-    loop_.run_again();
+    loop_.schedule_iteration();
   } else if (const std::uint64_t lost = message_backlog_.take_lost_count(); lost != 0) {
     logger_.warn(
         "messages were lost, because comparing them with the patterns of subscribers took "
         "too long; find these clients with CLIENT LIST TYPE pubsub",
         {{"messages", lost}});
   }
-  if (traces.has_pending()) traces.complete(now_us());
+  if (traces.has_pending()) traces.finish_pending_traces(now_us());
   if (const auto until = node_->batch_deadline()) set_batch_timer(*until);
 }
 
@@ -527,13 +540,13 @@ inline void RedisServer::flush() {
 inline void RedisServer::announce_leaders() {
   for (const GroupId shard : routing().shards()) {
     const NodeId leader = node_->view().leader(shard);
-    if (leader == NodeId{} || leader == master_changes.leader(shard)) continue;
+    if (leader == NodeId{} || leader == switch_master_announcer.last_known_leader(shard)) continue;
     const Topology topology = node_->view().topology();
-    const ClusterNode* node = topology.find(leader);
+    const ClusterNode* node = topology.find_node(leader);
     if (node == nullptr || node->host.empty()) continue;
     clients_->end_moved_subscriptions();
-    const SwitchMasterAnnouncer::Texts texts =
-        master_changes.record_new_leader(routing(), shard, *node);
+    const SwitchMasterAnnouncer::Announcements texts =
+        switch_master_announcer.record_new_leader(routing(), shard, *node);
     for (const bool by_tls : {false, true}) {
       for (const std::string& text : by_tls ? texts.tls : texts.plain)
         (void)message_backlog_.deliver({kSwitchMasterChannel, text, false, by_tls});
@@ -542,32 +555,33 @@ inline void RedisServer::announce_leaders() {
 }
 
 inline void RedisServer::tick() {
-  const bool is_busy = node_->tick_interval_ms() <= kTickIntervalMs;
-  node_->set_short_of_cpu(is_busy && cpu_shortage_ &&
-                          cpu_shortage_->measure(CpuShortage::Clock::now()));
+  const bool is_busy = node_->tick_interval_ms() <= kMinTickIntervalMs;
+  node_->set_cpu_saturated(is_busy && cpu_shortage_ &&
+                           cpu_shortage_->detect_contention(CpuContentionDetector::Clock::now()));
   node_->tick();
   refresh_cluster_state();
   announce_leaders();
   if (sql_) tick_sql();
   stats.sample(now_ms());
-  logger_.report_repeats();
-  clients_->tick();
-  if (node_->view().is_partitioned() && disconnect_rate_limit_.try_take(now_us()))
-    disconnect_passive_clients();
+  logger_.report_suppressed_lines();
+  clients_->expire_lingering_clients();
+  if (node_->view().is_partitioned() && disconnect_rate_limit_.try_acquire(now_us()))
+    disconnect_waiting_clients();
   if (is_shutting_down) tick_shutdown();
   if (live_events_) live_events_->tick(now_ms());
   accept_clients();
 }
 
 inline void RedisServer::tick_sql() {
-  using Access = sql::Keys::Access;
+  using Access = sql::RedisBridge::AccessMode;
   const bool needs_certificate =
-      config_.client.tls_only &&
-      static_cast<tls::Verify>(config_.client.tls_auth_clients) == tls::Verify::kYes;
+      startup_config_.client.tls_only &&
+      static_cast<tls::PeerVerification>(startup_config_.client.tls_auth_clients) ==
+          tls::PeerVerification::kYes;
   const bool is_restricted = access.needs_password() || needs_certificate ||
                              access.users.default_account().permissions != nullptr;
   const Access if_open = node_->store().has_cluster_users() ? Access::kOpen : Access::kUnknown;
-  sql_keys_->tick(is_restricted ? Access::kRestricted : if_open);
+  sql_redis_bridge_->refresh_cluster_state(is_restricted ? Access::kRestricted : if_open);
   if (awaits_sql_handover_) begin_shutdown();
 }
 
@@ -575,7 +589,7 @@ inline void RedisServer::tick_sql() {
 
 // Starts or resumes accepting clients. A single-node cluster first waits briefly to elect itself.
 inline void RedisServer::accept_clients() {
-  const bool has_waited = now_ms() - started_ms_ > config_.raft.election_timeout_max_ms;
+  const bool has_waited = now_ms() - started_at_ms_ > startup_config_.raft.election_timeout_max_ms;
   if (!accepts_clients_ && !has_waited && node_->view().is_starting_alone()) return;
   if (!std::exchange(accepts_clients_, true)) {
     const std::uint64_t used_bytes = process_memory().used_bytes;
@@ -584,45 +598,46 @@ inline void RedisServer::accept_clients() {
   }
   if (!has_reported_ready_ && !is_shutting_down) report_readiness();
   for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
-    if (!listener->is_accepting && listener->acceptor.is_open()) await_client(*listener);
+    if (!listener->is_accepting && listener->acceptor.is_open()) start_accept_loop(*listener);
   }
 }
 
 // Logs that the node is ready, or what it still waits for. Clients can connect before the node is
 // ready: their requests get an error with the reason, and tools can query the status.
 inline void RedisServer::report_readiness() {
-  const std::string wait = node_->view().waits_for();
+  const std::string wait = node_->view().startup_wait_reason();
   const bool is_first_report = logged_wait_reason_.empty();
   if (wait.empty()) {
     has_reported_ready_ = true;
     const bool plain = plain_listener_.acceptor.is_open();
-    logger_.info("ready for clients", {{"address", plain ? config_.node.client_addr : "none"},
-                                       {"tls_port", config_.client.tls_port},
-                                       {"data", config_.node.data_dir}});
+    logger_.info("ready for clients",
+                 {{"address", plain ? startup_config_.node.client_addr : "none"},
+                  {"tls_port", startup_config_.client.tls_port},
+                  {"data", startup_config_.node.data_dir}});
   } else {
     if (wait == logged_wait_reason_) return;
-    if (now_ms() < std::max(started_ms_, wait_logged_at_ms_) + kWaitLogPeriodMs) return;
+    if (now_ms() < std::max(started_at_ms_, wait_logged_at_ms_) + kNotReadyLogIntervalMs) return;
     logged_wait_reason_ = wait;
     wait_logged_at_ms_ = now_ms();
     logger_.info("not ready yet: waiting for " + wait);
   }
   if (!http_ || !is_first_report) return;
-  const std::string scheme = config_.admin.tls ? "https" : "http";
+  const std::string scheme = startup_config_.admin.tls ? "https" : "http";
   logger_.info("watch it: " + scheme + "://" + http_addr_ + "/");
 }
 
-inline void RedisServer::await_client(ClientListener& listener) {
+inline void RedisServer::start_accept_loop(ClientListener& listener) {
   using Tcp = asio::ip::tcp;
   listener.is_accepting = true;
   const auto accept = [this, &listener](asio::error_code error) {
     if (!listener.acceptor.is_open()) return;
     if (!error) clients_->accept(listener, &listener == &tls_listener_, error);
-    if (!error || ClientListener::is_client_gone(error)) return await_client(listener);
+    if (!error || ClientListener::is_no_client_waiting(error)) return start_accept_loop(listener);
     // accept() has failed, usually for lack of memory. The next tick starts accepting again.
     logger_.warn("could not accept a client", {{"reason", error.message()}});
     listener.is_accepting = false;
   };
-  listener.acceptor.async_wait(Tcp::acceptor::wait_read, loop_.bind(accept));
+  listener.acceptor.async_wait(Tcp::acceptor::wait_read, loop_.wrap_handler(accept));
 }
 
 // ---- Stopping -----------------------------------------------------------------------------------
@@ -642,7 +657,7 @@ inline void RedisServer::begin_shutdown() {
   logger_.info("stopping");
   if (reload_settings_) systemd::notify_stopping();
   is_shutting_down = true;
-  if (live_events_) live_events_->stop();
+  if (live_events_) live_events_->write_stop_event();
   shutdown_deadline_ms_ = clock_ms() + kShutdownTimeoutMs;
   asio::error_code ignored;
   for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
@@ -661,81 +676,85 @@ inline void RedisServer::begin_shutdown() {
 // refuses requests that still wait for the disk or other nodes, so that their clients get a reply.
 inline void RedisServer::tick_shutdown() {
   const bool is_late = now_ms() + kTimeForFinalRepliesMs >= shutdown_deadline_ms_;
-  if (is_late) node_->refuse_waiting();
-  if (is_late || node_->may_stop()) clients_->end_connections();
+  if (is_late) node_->fail_pending_requests();
+  if (is_late || node_->is_ready_to_stop()) clients_->drain_connections();
 }
 
 // ---- Clocks, statistics -------------------------------------------------------------------------
 
-inline std::shared_ptr<const ServerMetrics> RedisServer::metrics() const {
-  auto metrics = std::make_shared<ServerMetrics>(read_metrics(*node_, *this, *clients_));
+inline std::shared_ptr<const ServerMetrics> RedisServer::collect_metrics() const {
+  auto metrics = std::make_shared<ServerMetrics>(collect_server_metrics(*node_, *this, *clients_));
   if (sql_) metrics->sql = sql_->metrics();
   metrics->is_stopping = is_shutting_down || awaits_sql_handover_;
-  metrics->memory_limit_bytes = config_.storage.memory_mb << 20;
-  if (credentials_.clients) {
-    metrics->client_certificate_expires_at_secs = credentials_.clients->expires_at_secs();
+  metrics->memory_limit_bytes = startup_config_.storage.memory_mb << 20;
+  if (credentials_.client_tls_context) {
+    metrics->client_certificate_expires_at_secs =
+        credentials_.client_tls_context->expires_at_secs();
   }
   metrics->peer_certificate_expires_at_secs = credentials_.peer_cert_expires_at_secs;
-  metrics->started_at_secs = (wall_us() / 1000 - (now_ms() - started_ms_)) / 1000;
+  metrics->started_at_secs = (wall_us() / 1000 - (now_ms() - started_at_ms_)) / 1000;
   return metrics;
 }
 
 // ---- Settings -----------------------------------------------------------------------------------
 
-// Applies the configuration in effect (live_) to the clients, the node and the HTTP endpoint.
+// Applies the configuration in effect (live_config_) to the clients, the node and the HTTP endpoint.
 inline void RedisServer::apply_live_settings() {
-  access.password = live_.client.requirepass;
-  access.protected_mode = live_.client.protected_mode;
-  stats.slow_log.slower_than_us = live_.client.slowlog_slower_than_us;
-  stats.slow_log.set_max_entries(live_.client.slowlog_max_entries);
-  stats.latency.threshold_ms = live_.client.latency_monitor_threshold_ms;
-  traces.set(live_.trace.one_in, live_.trace.slower_than_ms);
-  clients_->use(live_);
+  access.password = live_config_.client.requirepass;
+  access.protected_mode = live_config_.client.protected_mode;
+  stats.slow_log.slower_than_us = live_config_.client.slowlog_slower_than_us;
+  stats.slow_log.set_max_entries(live_config_.client.slowlog_max_entries);
+  stats.latency.threshold_ms = live_config_.client.latency_monitor_threshold_ms;
+  traces.set_sampling(live_config_.trace.one_in, live_config_.trace.slower_than_ms);
+  clients_->apply_config(live_config_);
   node_->set_key_event_classes(
-      parse_key_event_classes(live_.client.notify_keyspace_events).value_or(0));
-  node_->set_write_limits(live_.limits);
-  node_->pace_moves(live_.cluster.move_mb_per_sec, [this] { return stats.latencies(); });
-  if (http_) http_->set_password(live_.client.requirepass);
+      parse_key_event_classes(live_config_.client.notify_keyspace_events).value_or(0));
+  node_->set_write_limits(live_config_.limits);
+  node_->set_move_rate_limit(live_config_.cluster.move_mb_per_sec,
+                             [this] { return stats.latencies(); });
+  if (http_) http_->set_password(live_config_.client.requirepass);
 }
 
 // Sets the connection limit to `wanted`, or lower if there are too few file descriptors.
 inline void RedisServer::set_client_limit(std::size_t wanted) {
   const std::size_t allowed = clients_ ? clients_->max_clients() : 0;
-  const std::size_t possible = wanted > allowed ? reserve_files(config_, wanted) : wanted;
+  const std::size_t possible =
+      wanted > allowed ? reserve_client_descriptors(startup_config_, wanted) : wanted;
   if (possible < wanted) {
     logger_.warn("the limit of open files is too low for max_concurrent_client_connections",
                  {{"clients", std::uint64_t{possible}}});
   }
-  live_.limits.max_concurrent_client_connections = possible;
+  live_config_.limits.max_concurrent_client_connections = possible;
 }
 
-inline void RedisServer::reload() {
+inline void RedisServer::reload_config() {
   systemd::notify_reloading();
   Settings reloaded =
       reload_settings_();  // reads files, so it runs before the loop's lock is taken
-  loop_.bind([&] {
-    const CommandLine& line = reloaded.line;
+  loop_.wrap_handler([&] {
+    const CommandLine& line = reloaded.command_line;
     for (const Problem& problem : line.problems) {
       logger_.error("the new configuration is invalid; nothing was changed",
                     {{"reason", problem.text()}});
     }
     if (!line.problems.empty()) return;
     for (const Problem& warning : line.warnings) logger_.warn(warning.text());
-    ReloadResult read = merge_reloaded(config_, file_config_, line.config, std::move(live_));
+    ReloadResult read =
+        merge_reloaded_config(startup_config_, file_config_, line.config, std::move(live_config_));
     file_config_ = line.config;
-    live_ = std::move(read.live);
-    log_setting_changes(logger_, live_, read);
-    set_client_limit(live_.limits.max_concurrent_client_connections);
+    live_config_ = std::move(read.live);
+    log_setting_changes(logger_, live_config_, read);
+    set_client_limit(live_config_.limits.max_concurrent_client_connections);
     apply_live_settings();
-    node_->set_dial(live_.cluster.dial);
+    node_->set_dial_overrides(live_config_.cluster.dial);
     if (Result<void> users = load_acl_file_users(); !users) {
       logger_.error("the users of this node were not changed", {{"reason", users.error().text}});
     }
-    certificates_->use(live_);
+    certificate_watcher_->set_config(live_config_);
     const std::size_t changes =
-        read.changed.size() + use_credentials(std::move(reloaded.credentials));
+        read.changed.size() + apply_credentials(std::move(reloaded.credentials));
     logger_.info("the configuration was reloaded", {{"changes", std::uint64_t{changes}}});
-    logger_.set_levels(log_levels(live_));
+    logger_.set_levels(log_levels(live_config_));
   })();
   systemd::notify_ready();
 }
@@ -744,12 +763,12 @@ inline std::optional<std::string> RedisServer::change_settings(
     std::span<const std::string_view> names_and_values) {
   IgnoredSettings ignored = ignored_settings_;
   std::vector<std::string_view> others;
-  if (auto problem = ignored.change(names_and_values, others)) return problem;
-  Config changed = live_;
+  if (auto problem = ignored.handle_config_set(names_and_values, others)) return problem;
+  Config changed = live_config_;
   if (auto problem = change_live_settings(changed, others)) return problem;
   const std::size_t clients = changed.limits.max_concurrent_client_connections;
   if (clients > clients_->max_clients()) {
-    const std::size_t possible = reserve_files(config_, clients);
+    const std::size_t possible = reserve_client_descriptors(startup_config_, clients);
     if (possible < clients) {
       return config_set_error("maxclients",
                               "The operating system is not able to handle the specified number of "
@@ -757,10 +776,10 @@ inline std::optional<std::string> RedisServer::change_settings(
                                   std::to_string(possible));
     }
   }
-  live_ = std::move(changed);
+  live_config_ = std::move(changed);
   ignored_settings_ = std::move(ignored);
   apply_live_settings();
-  logger_.set_levels(log_levels(live_));
+  logger_.set_levels(log_levels(live_config_));
   return std::nullopt;
 }
 
@@ -771,26 +790,27 @@ inline void RedisServer::append_info(std::string_view section, std::string& out)
     const ClientListener& listener =
         plain_listener_.acceptor.is_open() ? plain_listener_ : tls_listener_;
     asio::error_code closed;  // ignored: local_endpoint() fails once shutdown has begun
-    return info_commands::append_server(run_id_, listener.acceptor.local_endpoint(closed).port(),
-                                        clients_->has_io_threads(), (now_ms() - started_ms_) / 1000,
-                                        out);
+    return info_commands::append_server_section(
+        run_id_, listener.acceptor.local_endpoint(closed).port(), clients_->has_io_threads(),
+        (now_ms() - started_at_ms_) / 1000, out);
   }
   if (section == "clients") clients_->append_info(out);
   if (section == "memory") {
-    process_info::append_memory(out, {.peak_bytes = stats.used_memory_peak_bytes,
-                                      .startup_bytes = stats.used_memory_startup_bytes,
-                                      .data_bytes = node_->view().data_memory_bytes(),
-                                      .clients_bytes = clients_->memory_bytes(),
-                                      .limit_bytes = config_.storage.memory_mb << 20});
-    node_info::line(out, "mem_clients_normal", clients_->memory_bytes());
+    process_info::append_memory_section(out,
+                                        {.peak_bytes = stats.used_memory_peak_bytes,
+                                         .startup_bytes = stats.used_memory_startup_bytes,
+                                         .data_bytes = node_->view().data_memory_bytes(),
+                                         .clients_bytes = clients_->memory_bytes(),
+                                         .limit_bytes = startup_config_.storage.memory_mb << 20});
+    node_info::append_field(out, "mem_clients_normal", clients_->memory_bytes());
   }
   if (section == "stats")
-    return info_commands::append_stats(*this, node_->view().keys_expired(), out);
-  if (section == "cpu") return process_info::append_cpu(out);
+    return info_commands::append_stats_section(*this, node_->view().keys_expired(), out);
+  if (section == "cpu") return process_info::append_cpu_section(out);
   if (section == "commandstats") return stats.append_command_stats(out);
   if (section == "errorstats") return stats.append_error_stats(out);
   if (section == "latencystats") return stats.append_latency_stats(out);
-  node_->view().append_info(section, out);
+  node_->view().append_info_section(section, out);
 }
 
 // ---- server.hpp ---------------------------------------------------------------------------------
@@ -806,7 +826,7 @@ Result<std::unique_ptr<Server>> open_server(const Config& config, const Credenti
 template <class>
 Settings load_server_settings(const Arguments& arguments, const Environment& environment) {
   return load_settings(arguments, environment, [](const std::string& path) -> Result<void> {
-    const Result<AclFileUsers> users = read_users(path, all_commands());
+    const Result<AclFileUsers> users = read_users_from_file(path, all_commands());
     if (!users) return users.error();
     return {};
   });

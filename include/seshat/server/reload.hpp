@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/reload.hpp - takes over new settings and credentials, after SIGHUP or a renewal.
 //
-// Threads: the event loop. CertificateWatch reads files on a thread of its own.
+// Threads: the event loop. CertificateWatcher reads files on a thread of its own.
 #ifndef SESHAT_SERVER_RELOAD_HPP
 #define SESHAT_SERVER_RELOAD_HPP
 
@@ -14,16 +14,17 @@ namespace seshat {
 
 inline void log_setting_changes(const Logger& logger, const Config& live,
                                 const ReloadResult& read) {
-  for (const config::Key* key : read.changed) {
+  for (const config::SettingDefinition* key : read.changed) {
     const bool is_secret = key->is_secret || key->path == "client.requirepass";
     const config::Value value = key->get(live);
     const auto* text = std::get_if<std::string>(&value);
-    logger.info("a setting has changed", {{"key", key->path},
-                                          {"value", is_secret         ? "(secret)"
-                                                    : text != nullptr ? *text
-                                                                      : config::show(value)}});
+    logger.info("a setting has changed",
+                {{"key", key->path},
+                 {"value", is_secret         ? "(secret)"
+                           : text != nullptr ? *text
+                                             : config::format_value(value)}});
   }
-  for (const config::Key* key : read.keys_needing_restart) {
+  for (const config::SettingDefinition* key : read.keys_needing_restart) {
     logger.warn("a changed setting needs a restart", {{"key", key->path}});
   }
 }
@@ -37,17 +38,18 @@ inline std::size_t renew_credentials(const Logger& logger, Credentials& used,
     if (has_changed) logger.info(what);
     changes += has_changed ? 1 : 0;
   };
-  if (used.clients && reloaded.clients && reloaded.client_tls_hash != used.client_tls_hash) {
+  if (used.client_tls_context && reloaded.client_tls_context &&
+      reloaded.client_tls_hash != used.client_tls_hash) {
     note(true, "new client connections use the new certificate, key and authorities");
-    used.clients = std::move(reloaded.clients);
+    used.client_tls_context = std::move(reloaded.client_tls_context);
     used.client_tls_hash = reloaded.client_tls_hash;
   }
   if (used.sql_tls_context && reloaded.sql_tls_context) {
     used.sql_tls_context = std::move(reloaded.sql_tls_context);
   }
-  if (reloaded.http != used.http) {
+  if (reloaded.https_files != used.https_files) {
     note(true, "the HTTP endpoint uses the new certificate, key and authorities");
-    used.http = reloaded.http;
+    used.https_files = reloaded.https_files;
   }
   PeerSecurity peers = used.peers;
   peers.secrets = std::move(reloaded.peers.secrets);
@@ -66,24 +68,25 @@ inline std::size_t renew_credentials(const Logger& logger, Credentials& used,
 }
 
 // Polls the TLS certificate, key and CA files, and reloads them when they change.
-class CertificateWatch {
+class CertificateWatcher {
  public:
   // Starts watching if TLS is configured. The watcher's own thread calls `on_renewed` with the new
   // credentials, which do not include the peer secrets.
-  CertificateWatch(const Config& config, Logger logger, std::function<void(Credentials)> on_renewed)
+  CertificateWatcher(const Config& config, Logger logger,
+                     std::function<void(Credentials)> on_renewed)
       : config_(config), logger_(std::move(logger)), on_renewed_(std::move(on_renewed)) {
     if (config.has_peer_tls() || config.has_redis_or_http_tls() || config.has_sql_tls())
       thread_.start("certificates", std::chrono::seconds(2), [this] { reload_if_changed(); });
   }
 
   // Switches to the file paths in `config`, after a reload by SIGHUP.
-  void use(const Config& config) {
+  void set_config(const Config& config) {
     const std::lock_guard lock(mutex_);
     config_ = config;
   }
 
  private:
-  [[nodiscard]] static std::uint64_t hash_of_files(const Config& config) {
+  [[nodiscard]] static std::uint64_t hash_tls_files(const Config& config) {
     std::ostringstream text;
     for (const std::string& path :
          {config.client.tls_cert_file, config.client.tls_key_file, config.client.tls_ca_file,
@@ -100,17 +103,17 @@ class CertificateWatch {
     Settings settings;
     {
       const std::lock_guard lock(mutex_);
-      settings.line.config = config_;
+      settings.command_line.config = config_;
     }
-    const std::uint64_t hash = hash_of_files(settings.line.config);
+    const std::uint64_t hash = hash_tls_files(settings.command_line.config);
     if (std::exchange(last_seen_files_hash_, hash) != hash || hash == loaded_files_hash_) return;
     credentials_detail::CredentialsLoader(settings).load_certificates();
-    if (settings.line.problems.empty()) {
+    if (settings.command_line.problems.empty()) {
       loaded_files_hash_ = hash;
       on_renewed_(std::move(settings.credentials));
     } else if (std::exchange(invalid_files_hash_, hash) != hash) {
       logger_.error("keeps its certificates, because the changed files are invalid",
-                    {{"reason", settings.line.problems.front().text()}});
+                    {{"reason", settings.command_line.problems.front().text()}});
     }
   }
 

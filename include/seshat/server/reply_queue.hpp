@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/reply_queue.hpp - the replies of one connection, in the order of its requests.
 //
-//   add() ──> [ complete, waiting, complete ] ──> output() ──> socket
+//   add() ──> [ complete, waiting, complete ] ──> peek_output() ──> socket
 //                         ^ complete()
 //
 // A reply is sent when it and all replies before it are complete.
@@ -71,9 +71,9 @@ class ReplyQueue {
   }
 
   // Returns how many replies were ever added.
-  [[nodiscard]] std::uint64_t added() const { return added_count_; }
+  [[nodiscard]] std::uint64_t added_count() const { return added_count_; }
   // Returns how many replies were ever moved to the output.
-  [[nodiscard]] std::uint64_t answered() const { return answered_count_; }
+  [[nodiscard]] std::uint64_t answered_count() const { return answered_count_; }
 
   // Appends an incomplete reply to the queue, and reserves `reserved_bytes` for its text. `Type`
   // must derive from Reply.
@@ -93,7 +93,7 @@ class ReplyQueue {
     if (reply.is_muted) reply.reply.clear();
     reserved_bytes_ += reply.reply.size() - std::exchange(reply.reserved_bytes, reply.reply.size());
     set_memory_usage(reply, reply.reply.capacity());
-    move_to_output();
+    output_complete_replies();
   }
   void set_memory_usage(Reply& reply, std::size_t size_bytes) {
     memory_bytes_ += size_bytes - std::exchange(reply.memory_bytes, size_bytes);
@@ -101,28 +101,28 @@ class ReplyQueue {
 
   // ---- Messages
   // Adds a Pub/Sub message to the output. The message overtakes incomplete replies, unless
-  // order_before_messages() has made messages wait for one of them.
+  // set_message_barrier() has made messages wait for one of them.
   void add_message(SharedText message) {
     if (is_discarding_) return;
-    if (message_barrier_ == nullptr) return append_message(std::move(message));
-    shared_bytes_ += message->size();
+    if (message_barrier_ == nullptr) return append_message_to_output(std::move(message));
+    shared_message_bytes_ += message->size();
     message_barrier_->messages.push_back(std::move(message));
   }
   // Makes Pub/Sub messages added from now on wait for `reply`, which must be last in the queue.
-  void order_before_messages(Reply& reply) { message_barrier_ = &reply; }
+  void set_message_barrier(Reply& reply) { message_barrier_ = &reply; }
 
   // ---- Output
   // Returns the output buffer. While the queue is empty, a reply may be appended to it without
   // add().
-  [[nodiscard]] std::string& direct_output() { return output_; }
+  [[nodiscard]] std::string& output_buffer() { return output_; }
   // Begins a new output block if the current one is full. Returns true if it began one.
-  bool end_full_block() {
+  bool end_block_if_full() {
     if (output_.size() < kBlockSizeBytes) return false;
     end_block();
     return true;
   }
   // Returns the next block to send, or an empty string if there is none.
-  [[nodiscard]] const std::string& output() const {
+  [[nodiscard]] const std::string& peek_output() const {
     return blocks_.empty() ? output_ : blocks_.front().bytes();
   }
   // Moves the next block of output into `into`, replacing its contents. Consecutive short blocks
@@ -139,9 +139,9 @@ class ReplyQueue {
       Block& block = blocks_.front();
       into += block.bytes();
       blocks_bytes_ -= block.shared ? 0 : block.text.capacity();
-      shared_bytes_ -= block.shared ? block.shared->size() : 0;
+      shared_message_bytes_ -= block.shared ? block.shared->size() : 0;
       blocks_.pop_front();
-    } while (!blocks_.empty() && into.size() + output().size() <= kMaxCopiedBytes);
+    } while (!blocks_.empty() && into.size() + peek_output().size() <= kMaxCopiedBytes);
     if (!blocks_.empty() || into.size() + output_.size() > kMaxCopiedBytes) return;
     into += output_;
     output_.clear();
@@ -153,7 +153,7 @@ class ReplyQueue {
                          blocks_.front().shared->size() > kMaxCopiedBytes;
     if (!is_long) return nullptr;
     SharedText message = std::move(blocks_.front().shared);
-    shared_bytes_ -= message->size();
+    shared_message_bytes_ -= message->size();
     blocks_.pop_front();
     return message;
   }
@@ -161,24 +161,24 @@ class ReplyQueue {
     if (output_.empty()) std::string().swap(output_);
   }
   // Discards all current and future output. Call it when the client has disconnected.
-  void discard() {
+  void discard_output() {
     is_discarding_ = true;
     blocks_.clear();
-    blocks_bytes_ = shared_bytes_ = 0;
+    blocks_bytes_ = shared_message_bytes_ = 0;
     for (const auto& reply : replies_) reply->messages.clear();
     std::string().swap(output_);
-    move_to_output();
+    output_complete_replies();
   }
 
   // Returns the size of the output that waits to be sent, including Pub/Sub messages.
   [[nodiscard]] std::size_t output_bytes() const {
-    return blocks_bytes_ + shared_bytes_ + output_.capacity();
+    return blocks_bytes_ + shared_message_bytes_ + output_.capacity();
   }
   // Returns how many bytes of pending output are Pub/Sub messages shared with other clients.
-  [[nodiscard]] std::size_t shared_bytes() const { return shared_bytes_; }
+  [[nodiscard]] std::size_t shared_message_bytes() const { return shared_message_bytes_; }
   // Returns the memory used by the queue and its output, except text shared with other clients.
   [[nodiscard]] std::size_t memory_bytes() const {
-    return output_bytes() - shared_bytes_ + memory_bytes_ + size() * sizeof(Reply) +
+    return output_bytes() - shared_message_bytes_ + memory_bytes_ + size() * sizeof(Reply) +
            blocks_.size() * sizeof(Block);
   }
 
@@ -193,7 +193,7 @@ class ReplyQueue {
 
   // Moves the complete replies at the front of the queue to the output, with their Pub/Sub
   // messages.
-  void move_to_output() {
+  void output_complete_replies() {
     while (!replies_.empty() && replies_.front()->is_complete) {
       Reply& next = *replies_.front();
       is_discarding_ = is_discarding_ || next.ends_output;
@@ -208,20 +208,20 @@ class ReplyQueue {
       replies_.pop_front();
       ++answered_count_;
       for (const SharedText& message : messages) {
-        shared_bytes_ -= message->size();
-        if (!is_discarding_) append_message(message);
+        shared_message_bytes_ -= message->size();
+        if (!is_discarding_) append_message_to_output(message);
       }
     }
   }
   // Appends a message to the output. While little output is waiting, a short message is copied into
   // the current block. Otherwise the message becomes a shared block of its own.
-  void append_message(SharedText message) {
+  void append_message_to_output(SharedText message) {
     if (blocks_.empty() && output_.size() + message->size() <= kMaxCopiedBytes) {
       output_ += *message;
       return;
     }
     end_block();
-    shared_bytes_ += message->size();
+    shared_message_bytes_ += message->size();
     blocks_.push_back({{}, std::move(message)});
   }
   // Moves the buffered output into a new block at the end of `blocks_`.
@@ -240,7 +240,7 @@ class ReplyQueue {
   std::deque<Block> blocks_;  // finished blocks of output, which are sent before output_
   std::size_t blocks_bytes_ = 0;
   // The total size of the queued Pub/Sub messages whose memory is shared with other clients.
-  std::size_t shared_bytes_ = 0;
+  std::size_t shared_message_bytes_ = 0;
   std::string output_;
   Reply* message_barrier_ = nullptr;  // the reply that new messages must wait for, if any
   // Whether further replies and messages are dropped instead of sent.

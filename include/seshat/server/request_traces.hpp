@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/request_traces.hpp - where single requests spent their time, on all nodes.
 //
-//   begin() ──> [ the request runs; node/raft_recorder.hpp records ] ──> end() ──> pending
-//   complete() ── every peer has answered, or a timeout ──> steps ──> recent(), on_complete
+//   maybe_begin_trace() ──> [ the request runs; node/raft_recorder.hpp records ] ──> end_trace() ──> pending
+//   finish_pending_traces() ── every peer has answered, or a timeout ──> steps ──> recent(), on_complete
 //
 // node/raft_recorder.hpp describes the steps.
 //
@@ -35,8 +35,8 @@ namespace seshat {
 // A record of where one request spent its time, on all nodes.
 struct RequestTrace {
   std::uint64_t id = 0;
-  std::uint64_t at_us = 0;  // start of the request, in Unix time
-  std::string command;      // command name only, because arguments may be secret
+  std::uint64_t started_at_us = 0;  // start of the request, in Unix time
+  std::string command;              // command name only, because arguments may be secret
   bool has_failed = false;
   GroupId group = {};  // for a write, `group` and `index` identify its log entry
   Index index = {};
@@ -62,58 +62,58 @@ class RequestTraces {
   std::function<void(const RequestTrace&)> on_complete;
 
   // Sets the recorder, which must outlive this object. Call it before any other function.
-  void start(RaftRecorder& recorder) { recorder_ = &recorder; }
+  void set_recorder(RaftRecorder& recorder) { recorder_ = &recorder; }
   // Configures tracing: samples every `one_in`-th request, and traces every request slower than
   // `slower_than_ms`. Passing 0 for a parameter disables its rule.
-  void set(std::uint64_t one_in, std::uint64_t slower_than_ms) {
+  void set_sampling(std::uint64_t one_in, std::uint64_t slower_than_ms) {
     const bool records_all = slow_threshold_us_ != 0;
     sample_one_in_ = one_in;
     slow_threshold_us_ = slower_than_ms * 1000;
     // A request is known to be slow only at its end, so recording must be on all the time.
-    if (!records_all && slow_threshold_us_ != 0) recorder_->begin();
-    if (records_all && slow_threshold_us_ == 0) recorder_->end();
+    if (!records_all && slow_threshold_us_ != 0) recorder_->start_recording();
+    if (records_all && slow_threshold_us_ == 0) recorder_->stop_recording();
   }
 
   // Returns whether tracing is enabled, for sampled requests or for slow ones.
-  [[nodiscard]] bool is_on() const { return sample_one_in_ != 0 || slow_threshold_us_ != 0; }
+  [[nodiscard]] bool is_enabled() const { return sample_one_in_ != 0 || slow_threshold_us_ != 0; }
   // Returns a new trace id.
-  [[nodiscard]] std::uint64_t new_id() { return recorder_->new_id(); }
+  [[nodiscard]] std::uint64_t new_id() { return recorder_->new_trace_id(); }
 
   // Decides whether to trace a request, and starts recording if so. The caller must pass a started
-  // trace to end(). Call begin() for every request while is_on(), and for every request that a
+  // trace to end_trace(). Call maybe_begin_trace() for every request while is_enabled(), and for every request that a
   // client wants traced. `requested_id` is the id from SESHAT.TRACE NEXT, or 0.
-  [[nodiscard]] TraceHandle begin(std::uint64_t requested_id) {
+  [[nodiscard]] TraceHandle maybe_begin_trace(std::uint64_t requested_id) {
     const bool is_sample = sample_one_in_ != 0 && ++request_count_ % sample_one_in_ == 0;
     if (requested_id == 0 && !is_sample) {
       if (slow_threshold_us_ == 0) return {};
       return {new_id(),
               static_cast<std::uint32_t>(std::min<std::uint64_t>(slow_threshold_us_, UINT32_MAX))};
     }
-    recorder_->begin();
+    recorder_->start_recording();
     if (requested_id != 0) return {requested_id, kAnyDuration, true};
     return {new_id(), kAnyDuration};
   }
   // Records that the traced request has reached the processing phase `kind`.
-  void note(const TraceHandle& traced, RequestEvent::Kind kind) {
+  void record_event(const TraceHandle& traced, RequestEvent::Kind kind) {
     recorder_->on_request({.kind = kind, .request = traced.id});
   }
-  // Ends the trace of an answered request. The trace is either discarded, or queued for complete()
+  // Ends the trace of an answered request. The trace is either discarded, or queued for finish_pending_traces()
   // to finish later.
-  void end(const TraceHandle& traced, const AnsweredRequest& request, std::uint64_t wall_us) {
+  void end_trace(const TraceHandle& traced, const AnsweredRequest& request, std::uint64_t wall_us) {
     const std::uint64_t took_us = request.ended_us - request.began_us;
     if (traced.min_us != kAnyDuration) {
       if (slow_threshold_us_ == 0 || took_us < slow_threshold_us_)
-        return recorder_->forget(traced.id);
-      recorder_->begin();
+        return recorder_->discard_trace(traced.id);
+      recorder_->start_recording();
     }
     const bool is_full = pending_traces_.size() >= kMaxPendingTraces;
-    if (!traced.is_requested_by_client && (is_full || !rate_limit_.try_take(request.ended_us))) {
-      recorder_->forget(traced.id);
-      return recorder_->end();
+    if (!traced.is_requested_by_client && (is_full || !rate_limit_.try_acquire(request.ended_us))) {
+      recorder_->discard_trace(traced.id);
+      return recorder_->stop_recording();
     }
     PendingTrace pending;
     pending.trace.id = traced.id;
-    pending.trace.at_us = wall_us - took_us;
+    pending.trace.started_at_us = wall_us - took_us;
     pending.trace.command = request.command;
     pending.trace.has_failed = request.has_failed;
     pending.trace.group = request.group;
@@ -131,16 +131,16 @@ class RequestTraces {
                                [&](const PendingTrace& each) { return each.trace.id == id; });
   }
   // Completes the pending traces whose peers have all responded or whose deadline has passed.
-  void complete(std::uint64_t now_us) {
+  void finish_pending_traces(std::uint64_t now_us) {
     std::erase_if(pending_traces_, [&](PendingTrace& pending) {
       if (now_us < std::min(pending.next_check_us, pending.peer_deadline_us)) return false;
       const AnsweredRequest& request = pending.request;
       pending.next_check_us = now_us + std::max(kFirstCheckDelayUs, now_us - request.ended_us);
-      const RequestTimes times = recorder_->times_of(pending.trace.id, request);
+      const RequestTimes times = recorder_->recorded_times(pending.trace.id, request);
       if (now_us < pending.peer_deadline_us && !times.have_all_peers_replied()) return false;
-      pending.trace.steps = recorder_->steps_of(request, times);
-      recorder_->forget(pending.trace.id);
-      recorder_->end();
+      pending.trace.steps = recorder_->build_trace_steps(request, times);
+      recorder_->discard_trace(pending.trace.id);
+      recorder_->stop_recording();
       if (on_complete) on_complete(pending.trace);
       recent_traces_.push_front(std::move(pending.trace));
       if (recent_traces_.size() > kMaxRecentTraces) recent_traces_.pop_back();
@@ -168,7 +168,8 @@ class RequestTraces {
   std::uint64_t sample_one_in_ = 0;
   std::uint64_t slow_threshold_us_ = 0;
   std::uint64_t request_count_ = 0;
-  RateLimit rate_limit_{kMaxTracesPerSecond};  // rate limit for traces that no client has requested
+  RateLimiter rate_limit_{
+      kMaxTracesPerSecond};  // rate limit for traces that no client has requested
   std::deque<PendingTrace> pending_traces_;
   std::deque<RequestTrace> recent_traces_;
 };

@@ -6,10 +6,10 @@
 //                    Request: answered by the server, the cluster, or a backup
 //                    ├── MultiShardRequest       server/requests/multi_shard.hpp
 //                    ├── ReadRequest             server/requests/read.hpp
-//                    └── LoggedRequest           server/requests/write.hpp
+//                    └── ReplicatedRequest           server/requests/write.hpp
 //                        ├── WriteRequest        also MSET over shards: node/coordinator.hpp
 //                        └── TransactionRequest  server/requests/transaction.hpp
-//                    WaitingRequest: server/requests/waiting.hpp
+//                    BlockingRequest: server/requests/waiting.hpp
 //
 // The states of a request:
 //
@@ -79,7 +79,7 @@ class ConnectionHost {
   // Returns the maximum size of a reply.
   [[nodiscard]] virtual std::size_t max_reply_bytes() const { return 256U << 20; }
   // Updates the permissions of all clients, after log entries have changed ACL users.
-  virtual void renew_users() {}
+  virtual void reload_acl_users() {}
   // Returns the registry of blocked clients, or null if commands never block on this host.
   [[nodiscard]] virtual BlockedClients* blocked_clients() { return nullptr; }
 };
@@ -87,29 +87,29 @@ class ConnectionHost {
 // Records a completed command in the statistics, slow log and latency monitor. `arguments()`
 // returns the arguments for the slow log.
 template <class Arguments>
-void count_command(ServerControl& server, const Session& session, const Command& command,
-                   std::uint64_t took_us, std::string_view reply, Arguments arguments) {
+void record_command_stats(ServerControl& server, const Session& session, const Command& command,
+                          std::uint64_t took_us, std::string_view reply, Arguments arguments) {
   ServerStats& stats = server.stats;
   const bool failed = reply.starts_with('-');
-  stats.count(command.name, took_us, failed);
+  stats.record_call(command.name, took_us, failed);
   if (stats.on_answered) {
-    stats.on_answered({session.address, session.name, command.name, command.has(kWrite), took_us,
-                       failed ? reply.substr(1) : std::string_view()});
+    stats.on_answered({session.address, session.name, command.name, command.has_flag(kWrite),
+                       took_us, failed ? reply.substr(1) : std::string_view()});
   }
   if (failed) {
-    stats.count_error(reply.substr(1));
+    stats.record_error(reply.substr(1));
     server.record_limit_error(session, command.name, reply);
   }
-  if (failed && command.has(kScripting) && session.permissions != nullptr) {
+  if (failed && command.has_flag(kScripting) && session.permissions != nullptr) {
     acl_commands::log_script_denial(server, session, command, reply.substr(1));
   }
-  if (stats.slow_log.should_record(took_us) && !command.has(kSkipSlowlog)) {
+  if (stats.slow_log.should_record(took_us) && !command.has_flag(kSkipSlowlog)) {
     stats.slow_log.add(
         {0, server.wall_us() / 1'000'000, took_us, arguments(), session.address, session.name});
   }
   if (stats.latency.should_record(took_us)) {
-    stats.latency.add(command.has(kFast) ? "fast-command" : "command", server.wall_us() / 1'000'000,
-                      took_us);
+    stats.latency.add(command.has_flag(kFast) ? "fast-command" : "command",
+                      server.wall_us() / 1'000'000, took_us);
   }
 }
 
@@ -123,19 +123,19 @@ class CommandTimer {
   void restart(std::uint64_t now_us) { began_us_ = now_us; }
   // Ends the measurement, and adds the command to the server's statistics.
   void stop(ServerControl& server, const Session& session, std::string_view reply) const {
-    --server.stats.in_flight;
-    count_command(server, session, *command_, server.now_us() - began_us_, reply,
-                  [this] { return arguments_.logged(); });
+    --server.stats.requests_in_flight;
+    record_command_stats(server, session, *command_, server.now_us() - began_us_, reply,
+                         [this] { return arguments_.format_for_log(); });
   }
   // Ends the request's trace. Fills in the command name and the times of `request` first.
-  void trace(ServerControl& server, AnsweredRequest request) const {
+  void end_trace(ServerControl& server, AnsweredRequest request) const {
     request.command = command_->name;
     request.began_us = began_us_;
     request.ended_us = server.now_us();
-    server.traces.end(traced, request, server.wall_us());
+    server.traces.end_trace(trace_handle, request, server.wall_us());
   }
 
-  TraceHandle traced;  // the request's trace; if set, call trace() after stop()
+  TraceHandle trace_handle;  // the request's trace; if set, call end_trace() after stop()
 
  private:
   const Command* command_;
@@ -144,31 +144,31 @@ class CommandTimer {
 };
 
 class Request;
-class Requests;
+class InFlightRequests;
 
-// A logical timestamp (TrackedKeys::reports()) taken when a script is submitted. It shows whether
+// A logical timestamp (TrackedKeys::change_clock()) taken when a script is submitted. It shows whether
 // keys have changed since then. It is nullopt unless CLIENT TRACKING records the client's reads.
-using ScriptTracking = std::optional<std::uint64_t>;
+using ScriptTrackingTime = std::optional<std::uint64_t>;
 
 // Receives the reply of a sub-request of a multi-shard request (server/requests/multi_shard.hpp).
-class RequestPart {
+class SubRequestReceiver {
  public:
   [[nodiscard]] virtual Request& parent_request() const = 0;
   // Returns whether the sub-request may wait in the connection's retry queue. If not, the
   // sub-request is refused, and its parent request waits instead.
-  [[nodiscard]] virtual bool may_be_queued() const { return false; }
+  [[nodiscard]] virtual bool can_wait_for_retry() const { return false; }
   // Receives the sub-request's reply. `refusal` is set if the sub-request was refused.
-  virtual void done(std::string reply, std::optional<Refusal> refusal) = 0;
+  virtual void on_reply(std::string reply, std::optional<Refusal> refusal) = 0;
 
  protected:
-  ~RequestPart() = default;
+  ~SubRequestReceiver() = default;
 };
 
 // The reason why a request waits in its connection's retry queue.
 enum class WaitReason : std::uint8_t {
-  kLeader,          // no leader has accepted the request
-  kGuard,           // a key is locked, or has moved to another shard (kv/shards/guard.hpp)
-  kEarlierRequest,  // the request would overtake an earlier one
+  kLeader,            // no leader has accepted the request
+  kKeyLockedOrMoved,  // a key is locked, or has moved to another shard (kv/shards/guard.hpp)
+  kEarlierRequest,    // the request would overtake an earlier one
 };
 
 // A request whose reply can't be sent yet, because it or an earlier reply is not complete.
@@ -179,7 +179,7 @@ class Request : public Waiter, public QueuedReply {
 
   // Creates a request. `its_command` is null if the request executes nothing, and only carries a
   // reply that is already known.
-  Request(Requests& owner, const Command* its_command);
+  Request(InFlightRequests& owner, const Command* its_command);
   Request(const Request&) = delete;
   Request& operator=(const Request&) = delete;
   virtual ~Request() = default;
@@ -187,48 +187,52 @@ class Request : public Waiter, public QueuedReply {
   [[nodiscard]] bool is_read() const { return command != nullptr && command->is_read(); }
 
   // ---- Waiter, for requests that go through Raft
-  void done(const Outcome& /*outcome*/) override {}
-  void readable() override {}
-  void failed(Refusal /*refusal*/) override {}
+  void on_done(const Outcome& /*outcome*/) override {}
+  void on_readable() override {}
+  void on_failed(Refusal /*refusal*/) override {}
   [[nodiscard]] bool wants_reply() const override;
   // Returns whether the client is assumed to follow MOVED redirects.
-  [[nodiscard]] bool follows_moved() const override;
-  [[nodiscard]] bool is_forwarded() const override { return route.is_forwarded; }
-  [[nodiscard]] TraceHandle traced() const override;
+  [[nodiscard]] bool follows_redirects() const override;
+  [[nodiscard]] bool must_be_forwarded() const override { return route.is_forwarded; }
+  [[nodiscard]] TraceHandle trace_handle() const override;
 
   // Returns whether the request was restarted while its connection had nothing else in flight.
-  [[nodiscard]] bool runs_alone() const { return runs_alone_; }
+  [[nodiscard]] bool is_retried_alone() const { return is_retried_alone_; }
   // Returns the time since the request first entered the retry queue, or 0 if it never has.
-  [[nodiscard]] std::uint64_t waited_ms() const;
+  [[nodiscard]] std::uint64_t retry_wait_ms() const;
   // Returns the request's position in its connection's pipeline. A sub-request uses its parent's.
   [[nodiscard]] std::uint64_t sequence_number() const {
-    return part != nullptr ? part->parent_request().sequence_number() : sequence_number_;
+    return reply_receiver != nullptr ? reply_receiver->parent_request().sequence_number()
+                                     : sequence_number_;
   }
   // Releases the request's resources. Requests::finish() calls it before completing the reply.
   virtual void on_finish() {}
 
-  // ---- For requests that may wait for keys, see WaitingRequest
-  [[nodiscard]] virtual bool may_wait() const { return false; }  // true for blocking commands
+  // ---- For requests that may wait for keys, see BlockingRequest
+  [[nodiscard]] virtual bool is_blocking_command() const {
+    return false;
+  }  // true for blocking commands
   // Returns whether the request has blocked at least once, because it found no data.
-  [[nodiscard]] virtual bool has_waited() const { return false; }
+  [[nodiscard]] virtual bool has_blocked() const { return false; }
   // Blocks a command such as BLPOP after it has found no data. The call may delete the request.
-  virtual void begin_waiting() {}
+  virtual void block_on_keys() {}
   // Called when an attempt to run a blocking command was refused. Returns whether the command stays
   // blocked.
-  virtual bool keep_waiting(Refusal /*refusal*/) { return false; }
+  virtual bool try_stay_blocked(Refusal /*refusal*/) { return false; }
   // Unblocks a blocking command, as if it had timed out.
-  virtual void stop_waiting() {}
+  virtual void unblock_as_timed_out() {}
 
-  Requests& requests;
+  InFlightRequests& requests;
   const Command* command;
   Route route;
-  RequestPart* part = nullptr;        // receives the reply if this is a sub-request; else null
-  std::optional<Refusal> refused;     // the reason, if the request was refused
-  WriteMark mark;                     // identifies the request's log entry, if any
-  std::optional<CommandTimer> timer;  // measures the command until its reply is complete
-  std::vector<std::string> args;      // arguments, kept for reads and blocking commands
+  SubRequestReceiver* reply_receiver =
+      nullptr;                            // receives the reply if this is a sub-request; else null
+  std::optional<Refusal> refusal_reason;  // the reason, if the request was refused
+  WriteTicket write_ticket;               // identifies the request's log entry, if any
+  std::optional<CommandTimer> timer;      // measures the command until its reply is complete
+  std::vector<std::string> args;          // arguments, kept for reads and blocking commands
   // State for CLIENT TRACKING of the keys that the request's scripts read.
-  ScriptTracking script_tracking;
+  ScriptTrackingTime script_tracking;
 
   // Finishes the request with the error for `refusal`. The error tells the client either that the
   // request had no effect or that its outcome is unknown.
@@ -243,20 +247,20 @@ class Request : public Waiter, public QueuedReply {
   // Called after reroute() has given the request a new route.
   virtual void on_rerouted() {}
   // Puts the request in the retry queue, or refuses the request if it can't wait any longer.
-  void wait_for(WaitReason reason);
+  void retry_later_or_refuse(WaitReason reason);
   // Changes the request's state. Exactly one of the old and the new state must be kRunning.
   void set_state(State next) {
     raft::require((state_ == State::kRunning) != (next == State::kRunning),
                   "a request is in two states");
-    if (std::exchange(state_, next) == State::kBlocked) wait_.reset();
-    runs_alone_ = false;
+    if (std::exchange(state_, next) == State::kBlocked) retry_wait_.reset();
+    is_retried_alone_ = false;
   }
 
  private:
-  friend class Requests;
+  friend class InFlightRequests;
 
   // Why and how long a request waits in the retry queue.
-  struct Wait {
+  struct RetryWait {
     WaitReason reason;
     std::uint64_t since_ms;     // when the request was first queued
     std::uint64_t deadline_ms;  // after this time, the request is not queued again
@@ -264,11 +268,11 @@ class Request : public Waiter, public QueuedReply {
 
   State state_ = State::kRunning;
   // Whether the request was restarted while its connection had nothing else in flight.
-  bool runs_alone_ = false;
-  bool delays_later_requests_ = false;  // later requests can't start until this one is answered
-  std::optional<Wait> wait_;            // the current or most recent wait in the retry queue
-  std::uint64_t sequence_number_ = 0;   // position among the requests of the connection
-  std::size_t reserved_values_ = 0;     // number of stored values that the reply may contain
+  bool is_retried_alone_ = false;
+  bool delays_later_requests_ = false;   // later requests can't start until this one is answered
+  std::optional<RetryWait> retry_wait_;  // the current or most recent wait in the retry queue
+  std::uint64_t sequence_number_ = 0;    // position among the requests of the connection
+  std::size_t reply_value_count_ = 0;    // number of stored values that the reply may contain
 };
 
 // Estimates how many bytes to reserve for each stored value in a reply, before its size is known.
@@ -279,21 +283,21 @@ class Request : public Waiter, public QueuedReply {
 class ValueSizeEstimate {
  public:
   explicit ValueSizeEstimate(std::size_t largest_bytes)
-      : largest_bytes_(largest_bytes), estimate_bytes_(largest_bytes) {}
+      : max_estimate_bytes_(largest_bytes), estimate_bytes_(largest_bytes) {}
   // Returns the estimated size of one stored value.
   [[nodiscard]] std::size_t bytes() const { return estimate_bytes_; }
   // Updates the estimated size of one value from a reply that contained `values` values.
-  void learn(std::size_t reply_bytes, std::size_t values) {
+  void record_reply(std::size_t reply_bytes, std::size_t values) {
     const std::size_t least_bytes =
-        std::min(largest_bytes_, std::max(kMinEstimateBytes, largest_bytes_ / 32));
+        std::min(max_estimate_bytes_, std::max(kMinEstimateBytes, max_estimate_bytes_ / 32));
     estimate_bytes_ = std::clamp(std::max(reply_bytes / values, estimate_bytes_ / 2), least_bytes,
-                                 largest_bytes_);
+                                 max_estimate_bytes_);
   }
 
  private:
   static constexpr std::size_t kMinEstimateBytes = 65'536;
   // The upper bound of the estimate, which is also its initial value.
-  std::size_t largest_bytes_;
+  std::size_t max_estimate_bytes_;
   std::size_t estimate_bytes_;
 };
 
@@ -303,25 +307,26 @@ class ValueSizeEstimate {
 class SlowWriteLimiter {
  public:
   [[nodiscard]] static bool may_be_slow(const Command& command) {
-    const bool is_simple = command.has(kFast) || command.plain_operation != OperationType::kCommand;
+    const bool is_simple =
+        command.has_flag(kFast) || command.plain_operation != OperationType::kCommand;
     return command.kind == CommandKind::kExec || (command.is_write() && !is_simple);
   }
   // Returns whether `command` may start without exceeding the limit on slow writes in flight.
-  [[nodiscard]] bool has_room(const Command& command) const {
+  [[nodiscard]] bool can_start(const Command& command) const {
     if (last_was_slow_) return writes_in_flight_ == 0;
     return maybe_slow_in_flight_ < slow_write_limit_ || !may_be_slow(command);
   }
   // Counts a new write as in flight.
-  void begin(bool may_be_slow) {
+  void begin_write(bool may_be_slow) {
     ++writes_in_flight_;
     if (may_be_slow) ++maybe_slow_in_flight_;
   }
   // Records that a write is no longer in flight.
-  void end(bool may_be_slow) {
+  void end_write(bool may_be_slow) {
     --writes_in_flight_;
     if (may_be_slow) --maybe_slow_in_flight_;
   }
-  void learn(bool may_be_slow, bool was_slow) {
+  void adjust_limit(bool may_be_slow, bool was_slow) {
     last_was_slow_ = was_slow;
     if (was_slow) slow_write_limit_ = 1;
     if (!was_slow && may_be_slow)
@@ -338,18 +343,18 @@ class SlowWriteLimiter {
   bool last_was_slow_ = false;
 };
 
-class Requests {
+class InFlightRequests {
  public:
   using Replies = ReplyQueue<Request>;
 
-  Requests(ConnectionHost& its_host, Session& its_session, Replies& its_replies)
+  InFlightRequests(ConnectionHost& its_host, Session& its_session, Replies& its_replies)
       : host(its_host),
         session(its_session),
         replies(its_replies),
         routing(its_host.store().routing()),
         value_size_estimate_(its_host.limits().max_value_size_bytes) {}
-  Requests(const Requests&) = delete;
-  Requests& operator=(const Requests&) = delete;
+  InFlightRequests(const InFlightRequests&) = delete;
+  InFlightRequests& operator=(const InFlightRequests&) = delete;
 
   // ---- Beginning and ending
   // Creates a request and appends it to the reply queue. Reserves `reserved_bytes` for the reply,
@@ -375,7 +380,7 @@ class Requests {
     session.close_after_reply = true;
   }
   // Makes the next added request a sub-request, whose reply goes to `part`.
-  void begin_sub_request(RequestPart& part) { next_part_ = &part; }
+  void begin_sub_request(SubRequestReceiver& part) { next_reply_receiver_ = &part; }
   // Returns the expected size of a stored value in a reply.
   [[nodiscard]] std::size_t estimated_value_bytes() const { return value_size_estimate_.bytes(); }
 
@@ -389,13 +394,15 @@ class Requests {
     return route(Router(routing, session).add(transaction));
   }
   // Returns whether a follower forwards this client's requests, instead of redirecting the client.
-  [[nodiscard]] bool forwards() const {
-    return session.is_forwarded || host.store().forwards(session.follows_moved);
+  [[nodiscard]] bool should_forward() const {
+    return session.wants_forwarding || host.store().forwards_to_leader(session.is_cluster_aware);
   }
-  [[nodiscard]] bool forwards(const Route& route) const { return route.is_forwarded || forwards(); }
+  [[nodiscard]] bool should_forward(const Route& route) const {
+    return route.is_forwarded || should_forward();
+  }
   [[nodiscard]] std::string refusal_text(const Route& route, Refusal refusal) const {
     const std::optional<Slot> slot = route.is_forwarded ? std::nullopt : std::optional(route.slot);
-    return host.store().refusal_text(route.group, slot, refusal, session.by_tls);
+    return host.store().refusal_text(route.group, slot, refusal, session.uses_tls);
   }
 
   // Checks that all members have Lua, if operations of this `type` run scripts. If a member lacks
@@ -403,19 +410,19 @@ class Requests {
   [[nodiscard]] bool require_lua_on_all_nodes(OperationType type);
 
   // ---- What later reads must see
-  // Returns the id of this connection's last write to `group`, or an empty WriteMark if there is
+  // Returns the id of this connection's last write to `group`, or an empty WriteTicket if there is
   // none.
-  [[nodiscard]] WriteMark last_write(GroupId group) const {
+  [[nodiscard]] WriteTicket last_write(GroupId group) const {
     const auto found = last_writes_.find(group);
-    return found == last_writes_.end() ? WriteMark{} : found->second;
+    return found == last_writes_.end() ? WriteTicket{} : found->second;
   }
   // Records the connection's latest write to `group`, which its later reads must see.
-  void note_write(GroupId group, WriteMark mark) {
+  void note_write(GroupId group, WriteTicket mark) {
     last_writes_[group] = mark;
     session.written_groups |= std::uint64_t{1} << group.value;
   }
   // Forgets a write whose entry may never be committed, so that later reads do not wait for it.
-  void forget_write(GroupId group, WriteMark mark) {
+  void forget_write(GroupId group, WriteTicket mark) {
     if (last_write(group) == mark) last_writes_.erase(group);
   }
 
@@ -423,29 +430,30 @@ class Requests {
 
   // Queues `request` for a retry. The request must not have had any effect yet. Returns false if
   // the request may not wait any longer.
-  [[nodiscard]] bool enqueue(Request& request, WaitReason reason);
+  [[nodiscard]] bool try_queue_for_retry(Request& request, WaitReason reason);
   // Schedules a retry of the queued requests. Call it when a request is no longer in flight.
   void retry_queued_soon() {
-    if (!queue_.empty()) schedule_retry(std::nullopt);
+    if (!retry_queue_.empty()) schedule_retry(std::nullopt);
   }
   // Returns whether the retry queue holds a request that the client sent before `request`.
-  [[nodiscard]] bool has_queued_before(const Request& request) const {
-    return !queue_.empty() && queue_.begin()->first < request.sequence_number();
+  [[nodiscard]] bool has_earlier_queued_request(const Request& request) const {
+    return !retry_queue_.empty() && retry_queue_.begin()->first < request.sequence_number();
   }
   // Keeps later requests from starting until `request` is answered.
   void delay_later_requests(Request& request) {
-    if (!std::exchange(request.delays_later_requests_, true)) ++delaying_requests_;
+    if (!std::exchange(request.delays_later_requests_, true)) ++barrier_request_count_;
   }
   // Returns whether the next request must wait until all earlier requests are answered. This is the
   // case after delay_later_requests(), and after a change of the shard map, because a request with
   // a new route could overtake earlier requests.
   [[nodiscard]] bool must_drain() {
     if (replies.empty()) routing_epoch_ = routing.routing_epoch();
-    return delaying_requests_ != 0 || routing_epoch_ != routing.routing_epoch();
+    return barrier_request_count_ != 0 || routing_epoch_ != routing.routing_epoch();
   }
   // Returns whether no earlier request is in flight.
-  [[nodiscard]] bool is_first(const Request& request) const {
-    return request.runs_alone() || request.sequence_number() == replies.front().sequence_number_;
+  [[nodiscard]] bool is_oldest_in_flight(const Request& request) const {
+    return request.is_retried_alone() ||
+           request.sequence_number() == replies.front().sequence_number_;
   }
   // For each shard, the log index of this connection's last refused write. A shard refuses a write
   // when a key is locked or has moved (kv/shards/guard.hpp).
@@ -455,56 +463,58 @@ class Requests {
 
   // ---- Waiting for keys
   // Returns whether a command such as BLPOP is blocked or may yet block. Later requests must wait.
-  [[nodiscard]] bool is_blocked() const { return blocked != nullptr; }
+  [[nodiscard]] bool has_blocking_request() const { return blocking_request != nullptr; }
   // Returns whether a request is blocked on keys, and all requests before it are answered.
   [[nodiscard]] bool waits_for_keys() const {
-    return session.is_blocked && blocked == &replies.front();
+    return session.is_blocked && blocking_request == &replies.front();
   }
 
   // ---- Clients that cache values (server/tracking.hpp)
   // Records the command's keys for CLIENT TRACKING. Call it before the read, to miss no change.
-  void remember_keys(const Command& command, Args args);
+  void track_read_keys(const Command& command, Args args);
   // Returns the current logical time of CLIENT TRACKING, or nullopt unless `command` is a script
   // whose reads are tracked. Call it before the script runs, and pass the result to
-  // remember_script_keys().
-  [[nodiscard]] ScriptTracking track_script(const Command& command) const {
-    const bool is_script = command.has(kScripting) && command.keys.numkeys_at != 0;
-    if (!is_script || !session.tracking.remembers_reads()) return std::nullopt;
-    return host.control().tracked_keys.reports();
+  // track_script_keys().
+  [[nodiscard]] ScriptTrackingTime script_tracking_time(const Command& command) const {
+    const bool is_script = command.has_flag(kScripting) && command.keys.numkeys_at != 0;
+    if (!is_script || !session.tracking.should_track_read_keys()) return std::nullopt;
+    return host.control().tracked_keys.change_clock();
   }
   // Records the keys that a script has read, for CLIENT TRACKING. `report` is the text that
-  // CalledCommands::report() returned for the script.
-  void remember_script_keys(ScriptTracking tracking, std::string_view report) {
+  // ScriptCallRecorder::report() returned for the script.
+  void track_script_keys(ScriptTrackingTime tracking, std::string_view report) {
     if (tracking)
-      host.control().tracked_keys.remember_script_reads(
-          session.id, CalledCommands::read_keys_in_report(report), *tracking);
+      host.control().tracked_keys.track_script_reads(
+          session.id, ScriptCallRecorder::read_keys_in_report(report), *tracking);
   }
   // Makes later invalidation messages wait for the reply of `request`. The reply may contain old
   // values, which the client would keep cached if their invalidation arrived first.
   void order_before_invalidations(Request& request) {
-    if (session.tracking.is_on()) replies.order_before_messages(request);
+    if (session.tracking.is_on()) replies.set_message_barrier(request);
   }
 
   // ---- The client has stopped sending, or is gone
   // Ends any blocking command, so that it pops no element for a client that may be gone.
-  void input_ended() {
+  void on_end_of_input() {
     has_input_ended = true;
-    if (blocked != nullptr) blocked->stop_waiting();
+    if (blocking_request != nullptr) blocking_request->unblock_as_timed_out();
   }
   // Handles a disconnect: drops the queued requests. Requests in flight finish without replies.
-  void disconnected() {
+  void on_disconnect() {
     is_disconnected = true;
-    while (!queue_.empty()) finish(dequeue(queue_.begin()));
-    input_ended();
+    while (!retry_queue_.empty()) finish(take_from_retry_queue(retry_queue_.begin()));
+    on_end_of_input();
   }
 
   // Records that the request has reached the processing phase `kind`, if the request is traced.
-  void note(const Request& request, RequestEvent::Kind kind) {
-    if (const TraceHandle traced = request.traced()) host.control().traces.note(traced, kind);
+  void record_trace_event(const Request& request, RequestEvent::Kind kind) {
+    if (const TraceHandle traced = request.trace_handle())
+      host.control().traces.record_event(traced, kind);
   }
   // Returns the client's ACL permissions as text. A script carries this text in its log entry.
   [[nodiscard]] std::string_view permissions() const {
-    return session.permissions ? std::string_view(session.permissions->text()) : remote_permissions;
+    return session.permissions ? std::string_view(session.permissions->rules_text())
+                               : remote_permissions;
   }
 
   ConnectionHost& host;
@@ -519,7 +529,7 @@ class Requests {
   std::size_t session_changes_in_flight = 0;
   SlowWriteLimiter slow_write_limiter;
   std::string_view remote_permissions;  // the client's ACL rules, for a forwarded read
-  Request* blocked = nullptr;           // the request that is blocked on keys or may yet block
+  Request* blocking_request = nullptr;  // the request that is blocked on keys or may yet block
   bool has_input_ended = false;
   bool is_disconnected = false;
 
@@ -533,8 +543,8 @@ class Requests {
 
   [[nodiscard]] std::optional<Route> route(const Router& router);
   // Removes the request at `place` from the retry queue, marks it as running, and returns it.
-  [[nodiscard]] Request& dequeue(Queue::iterator place) {
-    Request& request = *queue_.extract(place).mapped();
+  [[nodiscard]] Request& take_from_retry_queue(Queue::iterator place) {
+    Request& request = *retry_queue_.extract(place).mapped();
     request.set_state(Request::State::kRunning);
     return request;
   }
@@ -543,7 +553,7 @@ class Requests {
   void schedule_retry(std::optional<GroupId> group);
   void retry_queued_requests();
   [[nodiscard]] bool has_running_request();
-  [[nodiscard]] bool wait_for_election();
+  [[nodiscard]] bool defer_retry_if_electing();
   // Refuses the writes that wait for a leader, if a later request of the connection has already
   // been executed in the same group.
   void refuse_overtaken_writes();
@@ -556,116 +566,117 @@ class Requests {
   }
 
   // The receiver of the next request's reply, if begin_sub_request() has announced a sub-request.
-  RequestPart* next_part_ = nullptr;
-  std::map<GroupId, WriteMark> last_writes_;
+  SubRequestReceiver* next_reply_receiver_ = nullptr;
+  std::map<GroupId, WriteTicket> last_writes_;
   // For each group, the highest sequence_number() of an executed request; see refuse_overtaken_writes().
   std::map<GroupId, std::uint64_t> last_executed_sequence_;
   ValueSizeEstimate value_size_estimate_;
   // The requests that wait to be retried, in request order.
-  Queue queue_;
+  Queue retry_queue_;
   // The number of unanswered requests that keep later requests from starting.
-  std::size_t delaying_requests_ = 0;
+  std::size_t barrier_request_count_ = 0;
   std::uint64_t routing_epoch_ = 0;  // epoch of the shard map that routed the requests in flight
   std::uint64_t last_retry_ms_ = 0;
   bool has_newly_queued_request_ = false;  // if set, the next retry runs only the oldest request
   bool is_retry_scheduled_ = false;
-  std::shared_ptr<Requests*> self_;  // lets callbacks detect that this object was destroyed
+  std::shared_ptr<InFlightRequests*> self_;  // lets callbacks detect that this object was destroyed
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline Request::Request(Requests& owner, const Command* its_command)
+inline Request::Request(InFlightRequests& owner, const Command* its_command)
     : QueuedReply(owner.session.protocol), requests(owner), command(its_command) {}
 
 inline bool Request::wants_reply() const { return !requests.is_disconnected; }
-inline bool Request::follows_moved() const { return requests.session.follows_moved; }
+inline bool Request::follows_redirects() const { return requests.session.is_cluster_aware; }
 // Returns the request's trace. The trace is stored in the session while Executor::execute() runs,
 // and in the request's timer afterwards.
-inline TraceHandle Request::traced() const {
-  return timer ? timer->traced : requests.session.traced;
+inline TraceHandle Request::trace_handle() const {
+  return timer ? timer->trace_handle : requests.session.current_trace;
 }
 
 inline void Request::refuse(Refusal refusal) {
   ConnectionHost& host = requests.host;
   Session& session = requests.session;
   writer().error(requests.refusal_text(route, refusal));
-  refused = refusal;
+  refusal_reason = refusal;
   // A stopping node can't forward requests. Disconnecting makes the client try another node.
-  const bool must_reconnect =
-      refusal == Refusal::kNotLeader && host.control().is_shutting_down && requests.forwards(route);
+  const bool must_reconnect = refusal == Refusal::kNotLeader && host.control().is_shutting_down &&
+                              requests.should_forward(route);
   const bool ends_connection =
       (is_outcome_unknown(refusal) || must_reconnect) && session.closes_on_unknown_outcome;
   // Act as if the connection had broken before this reply. Earlier replies are still sent.
   if (ends_connection) ends_output = session.close_after_reply = true;
-  Requests& all = requests;
+  InFlightRequests& all = requests;
   all.finish(*this);
-  if (ends_connection) all.input_ended();
+  if (ends_connection) all.on_end_of_input();
 }
 
 // ---- Beginning and ending -----------------------------------------------------------------------
 
 template <class Type, class... Arguments>
-Type& Requests::add(const Command* command, std::size_t reserved_bytes, std::size_t values,
-                    Arguments&&... arguments) {
+Type& InFlightRequests::add(const Command* command, std::size_t reserved_bytes, std::size_t values,
+                            Arguments&&... arguments) {
   Type& request =
       replies.add(std::make_unique<Type>(*this, command, std::forward<Arguments>(arguments)...),
                   reserved_bytes + values * value_size_estimate_.bytes());
-  request.sequence_number_ = replies.added();
-  request.reserved_values_ = values;
+  request.sequence_number_ = replies.added_count();
+  request.reply_value_count_ = values;
   request.is_muted = session.is_muted();
-  request.part = std::exchange(next_part_, nullptr);
+  request.reply_receiver = std::exchange(next_reply_receiver_, nullptr);
   return request;
 }
 
-inline void Requests::finish(Request& request) {
+inline void InFlightRequests::finish(Request& request) {
   raft::require(request.state_ != Request::State::kQueued, "a request has ended in the queue");
   request.on_finish();
-  if (request.delays_later_requests_) --delaying_requests_;
+  if (request.delays_later_requests_) --barrier_request_count_;
   retry_queued_soon();
   const bool was_for_group = request.command != nullptr && request.route.group != kSystemGroup;
-  if (was_for_group && request.refused != Refusal::kNotLeader && request.refused != Refusal::kRetry)
+  if (was_for_group && request.refusal_reason != Refusal::kNotLeader &&
+      request.refusal_reason != Refusal::kRetry)
     record_execution(request);
   if (request.timer) {
     request.timer->stop(host.control(), session, request.reply);
-    if (request.timer->traced) {
-      request.timer->trace(host.control(), {.has_failed = request.reply.starts_with('-'),
-                                            .is_read = request.is_read(),
-                                            .group = request.route.group,
-                                            .index = request.mark.index});
+    if (request.timer->trace_handle) {
+      request.timer->end_trace(host.control(), {.has_failed = request.reply.starts_with('-'),
+                                                .is_read = request.is_read(),
+                                                .group = request.route.group,
+                                                .index = request.write_ticket.index});
     }
   }
-  if (request.reserved_values_ != 0) {
-    value_size_estimate_.learn(request.reply.size(), request.reserved_values_);
+  if (request.reply_value_count_ != 0) {
+    value_size_estimate_.record_reply(request.reply.size(), request.reply_value_count_);
   }
-  if (RequestPart* const part = request.part) {
+  if (SubRequestReceiver* const part = request.reply_receiver) {
     // Pass the sub-request's reply to its parent. Both stay alive after replies.complete(), because
     // the unfinished parent comes first in the reply queue.
     part->parent_request().ends_output = part->parent_request().ends_output || request.ends_output;
     std::string reply = std::exchange(request.reply, {});
-    const std::optional<Refusal> refusal = request.refused;
+    const std::optional<Refusal> refusal = request.refusal_reason;
     replies.complete(request);
-    return part->done(std::move(reply), refusal);
+    return part->on_reply(std::move(reply), refusal);
   }
   replies.complete(request);
   host.schedule_connection(session.id);
 }
 
 template <class Write>
-void Requests::reply_at_once(Write write, bool is_push_reply) {
-  if (replies.empty()) return write(replies.direct_output());
+void InFlightRequests::reply_at_once(Write write, bool is_push_reply) {
+  if (replies.empty()) return write(replies.output_buffer());
   Request& request = add(nullptr, 0);
   write(request.reply);
   // Check again whether replies are turned off, because `write` may have executed CLIENT REPLY.
   request.is_muted = session.is_muted() && !is_push_reply;
-  if (is_push_reply) replies.order_before_messages(request);
+  if (is_push_reply) replies.set_message_barrier(request);
   finish(request);
 }
 
 // ---- Routing ------------------------------------------------------------------------------------
 
-inline std::optional<Route> Requests::route(const Router& router) {
+inline std::optional<Route> InFlightRequests::route(const Router& router) {
   if (router.crosses_slots()) ++host.control().stats.cross_slot_commands;
   if (router.crosses_databases()) ++host.control().stats.cross_database_commands;
   const std::string_view error = router.error();
@@ -674,8 +685,8 @@ inline std::optional<Route> Requests::route(const Router& router) {
   return std::nullopt;
 }
 
-inline bool Requests::require_lua_on_all_nodes(OperationType type) {
-  if (!has_scripts(type) || host.store().all_have_lua()) return true;
+inline bool InFlightRequests::require_lua_on_all_nodes(OperationType type) {
+  if (!has_scripts(type) || host.store().all_nodes_have_lua()) return true;
   std::string nodes;
   for (const MemberStatus& member : host.control().cluster_status().members) {
     if (!lacks_lua(member.info.capabilities)) continue;
@@ -689,15 +700,15 @@ inline bool Requests::require_lua_on_all_nodes(OperationType type) {
 
 // ---- Waiting ------------------------------------------------------------------------------------
 
-inline std::uint64_t Request::waited_ms() const {
-  return wait_ ? requests.host.control().now_ms() - wait_->since_ms : 0;
+inline std::uint64_t Request::retry_wait_ms() const {
+  return retry_wait_ ? requests.host.control().now_ms() - retry_wait_->since_ms : 0;
 }
 
-inline void Request::wait_for(WaitReason reason) {
-  if (requests.enqueue(*this, reason)) return;
+inline void Request::retry_later_or_refuse(WaitReason reason) {
+  if (requests.try_queue_for_retry(*this, reason)) return;
   if (reason == WaitReason::kLeader || requests.host.control().is_shutting_down)
     return refuse(Refusal::kNotLeader);
-  if (!keep_waiting(Refusal::kRetry)) refuse(Refusal::kRetry);
+  if (!try_stay_blocked(Refusal::kRetry)) refuse(Refusal::kRetry);
 }
 
 inline bool Request::reroute(const Router& router) {
@@ -711,13 +722,13 @@ inline bool Request::reroute(const Router& router) {
   return true;
 }
 
-inline bool Requests::enqueue(Request& request, WaitReason reason) {
+inline bool InFlightRequests::try_queue_for_retry(Request& request, WaitReason reason) {
   // A stopping node forwards no requests, so it does not queue them for a retry either.
   if (host.control().is_shutting_down || is_disconnected ||
-      (request.part != nullptr && !request.part->may_be_queued()))
+      (request.reply_receiver != nullptr && !request.reply_receiver->can_wait_for_retry()))
     return false;
   const std::uint64_t now_ms = host.control().now_ms();
-  const std::optional<Request::Wait> last = request.wait_;
+  const std::optional<Request::RetryWait> last = request.retry_wait_;
   const std::uint64_t since_ms = last ? last->since_ms : now_ms;
   std::uint64_t deadline_ms = since_ms + host.limits().max_retry_ms;
   if (reason == WaitReason::kLeader) {
@@ -728,47 +739,47 @@ inline bool Requests::enqueue(Request& request, WaitReason reason) {
   }
   if (now_ms >= deadline_ms) return false;
   const bool would_fail_again =
-      request.runs_alone() && request.route.routing_epoch == routing.routing_epoch();
-  request.wait_ = {reason, since_ms, deadline_ms};
+      request.is_retried_alone() && request.route.routing_epoch == routing.routing_epoch();
+  request.retry_wait_ = {reason, since_ms, deadline_ms};
   request.set_state(Request::State::kQueued);
-  queue_[request.sequence_number()] = &request;
+  retry_queue_[request.sequence_number()] = &request;
   has_newly_queued_request_ = true;
   delay_later_requests(request);
   schedule_retry(would_fail_again ? std::optional(request.route.group) : std::nullopt);
   return true;
 }
 
-inline void Requests::schedule_retry(std::optional<GroupId> group) {
+inline void InFlightRequests::schedule_retry(std::optional<GroupId> group) {
   if (std::exchange(is_retry_scheduled_, true)) return;
-  if (!self_) self_ = std::make_shared<Requests*>(this);
+  if (!self_) self_ = std::make_shared<InFlightRequests*>(this);
   auto serve = [self = std::weak_ptr(self_)] {
     if (const auto requests = self.lock()) (*requests)->retry_queued_requests();
   };
   if (!group) return host.store().post(std::move(serve));
-  host.store().await_change(std::max(*group, kFirstDataGroup), std::move(serve));
+  host.store().run_on_shard_change(std::max(*group, kFirstDataGroup), std::move(serve));
 }
 
-inline void Requests::retry_queued_requests() {
+inline void InFlightRequests::retry_queued_requests() {
   is_retry_scheduled_ = false;
-  if (queue_.empty() || has_running_request()) return;
+  if (retry_queue_.empty() || has_running_request()) return;
   refuse_overtaken_writes();
-  if (queue_.empty() || wait_for_election()) return;
+  if (retry_queue_.empty() || defer_retry_if_electing()) return;
   last_retry_ms_ = host.control().now_ms();
   const bool is_alone = std::exchange(has_newly_queued_request_, false);
   do {
-    Request& request = dequeue(queue_.begin());
-    request.runs_alone_ = is_alone;
+    Request& request = take_from_retry_queue(retry_queue_.begin());
+    request.is_retried_alone_ = is_alone;
     request.restart();
-  } while (!is_alone && !has_newly_queued_request_ && !queue_.empty());
+  } while (!is_alone && !has_newly_queued_request_ && !retry_queue_.empty());
 }
 
 // Returns whether any running request is routed to a data group or accesses keys. A command such as
 // BLPOP does not count once it has blocked, because it may never end.
-inline bool Requests::has_running_request() {
+inline bool InFlightRequests::has_running_request() {
   bool found = false;
   replies.for_each([&](const Request& other) {
     if (other.is_complete || other.state_ != Request::State::kRunning || other.command == nullptr ||
-        other.has_waited())
+        other.has_blocked())
       return;
     found = found || other.route.group != kSystemGroup || other.command->accesses_keys();
   });
@@ -778,37 +789,39 @@ inline bool Requests::has_running_request() {
 // Refuses queued writes that a later request has overtaken, because a retry would reorder them.
 // This happens when an old leader refuses one write of a pipeline and a new leader executes a later
 // request. Locked or moved keys can't cause it: the shard then refuses the later requests, too.
-inline void Requests::refuse_overtaken_writes() {
-  if (blocked != nullptr && blocked->has_waited()) record_execution(*blocked);
+inline void InFlightRequests::refuse_overtaken_writes() {
+  if (blocking_request != nullptr && blocking_request->has_blocked())
+    record_execution(*blocking_request);
   auto executed = std::exchange(last_executed_sequence_, {});
-  for (auto next = queue_.begin(); next != queue_.end();) {
+  for (auto next = retry_queue_.begin(); next != retry_queue_.end();) {
     const auto place = next++;
     const Request& request = *place->second;
-    if (request.wait_->reason == WaitReason::kLeader && !request.is_read() &&
+    if (request.retry_wait_->reason == WaitReason::kLeader && !request.is_read() &&
         executed[request.route.group] > request.sequence_number_)
-      dequeue(place).refuse(Refusal::kNotLeader);
+      take_from_retry_queue(place).refuse(Refusal::kNotLeader);
   }
 }
 
-inline bool Requests::wait_for_election() {
-  const Request& first = *queue_.begin()->second;
+inline bool InFlightRequests::defer_retry_if_electing() {
+  const Request& first = *retry_queue_.begin()->second;
   const auto is_electing = [this](GroupId group) { return host.store().awaits_leader(group); };
-  if (first.wait_->reason != WaitReason::kLeader || !host.control().access.awaits_leader ||
-      !first.route.any_group(is_electing))
+  if (first.retry_wait_->reason != WaitReason::kLeader || !host.control().access.awaits_leader ||
+      !first.route.any_group_matches(is_electing))
     return false;
   const std::uint64_t deadline_ms = host.control().now_ms() + kLeaderWaitMs;
-  for (const auto& [sequence_number, request] : queue_) {
-    if (request->wait_->reason == WaitReason::kLeader) request->wait_->deadline_ms = deadline_ms;
+  for (const auto& [sequence_number, request] : retry_queue_) {
+    if (request->retry_wait_->reason == WaitReason::kLeader)
+      request->retry_wait_->deadline_ms = deadline_ms;
   }
   schedule_retry(first.route.group);
   return true;
 }
 
-inline void Requests::remember_keys(const Command& command, Args args) {
-  const bool reads = command.has(kReadOnly) && !command.has(kScripting);
-  if (!reads || !session.tracking.remembers_reads()) return;
+inline void InFlightRequests::track_read_keys(const Command& command, Args args) {
+  const bool reads = command.has_flag(kReadOnly) && !command.has_flag(kScripting);
+  if (!reads || !session.tracking.should_track_read_keys()) return;
   for_each_key(command, args, [&](std::string_view key) {
-    host.control().tracked_keys.remember(session.id, key);
+    host.control().tracked_keys.track_key(session.id, key);
   });
 }
 

@@ -34,15 +34,16 @@ namespace seshat {
 
 // Returns the arguments as the slow log shows them: at most 32, at most 128 bytes of each, and
 // without secrets.
-[[nodiscard]] std::vector<std::string> logged_arguments(std::span<const std::string_view> args);
+[[nodiscard]] std::vector<std::string> format_arguments_for_log(
+    std::span<const std::string_view> args);
 
 // The arguments of a request in flight, saved in case it turns out to be slow. Saving is cheap:
 // formatting is deferred, and a short request needs no allocation.
 class SavedArguments {
  public:
   explicit SavedArguments(std::span<const std::string_view> args);
-  // Returns the saved arguments in the format of logged_arguments().
-  [[nodiscard]] std::vector<std::string> logged() const;
+  // Returns the saved arguments in the format of format_arguments_for_log().
+  [[nodiscard]] std::vector<std::string> format_for_log() const;
 
  private:
   // Storage for the size and the first bytes of each argument. `heap_bytes_` is used instead of
@@ -97,7 +98,7 @@ class LatencyMonitor {
     std::uint64_t took_ms = 0;
   };
   // The latency history of one kind of event.
-  struct Event {
+  struct EventHistory {
     std::deque<Sample> samples;  // the highest latency of each second, oldest first
     std::uint64_t max_ms = 0;
   };
@@ -111,7 +112,7 @@ class LatencyMonitor {
   // Records a latency sample. `event` must be one of a few fixed names.
   void add(std::string_view event, std::uint64_t at_secs, std::uint64_t took_us) {
     const std::uint64_t took_ms = took_us / 1000;
-    Event& history = events_[std::string(event)];
+    EventHistory& history = events_[std::string(event)];
     history.max_ms = std::max(history.max_ms, took_ms);
     if (!history.samples.empty() && history.samples.back().at_secs == at_secs) {
       history.samples.back().took_ms = std::max(history.samples.back().took_ms, took_ms);
@@ -121,11 +122,13 @@ class LatencyMonitor {
     if (history.samples.size() > kMaxSamples) history.samples.pop_front();
   }
   // Deletes the samples of `event`. Returns whether there were any.
-  bool forget(std::string_view event) { return events_.erase(std::string(event)) != 0; }
-  [[nodiscard]] const std::map<std::string, Event, std::less<>>& events() const { return events_; }
+  bool reset_event(std::string_view event) { return events_.erase(std::string(event)) != 0; }
+  [[nodiscard]] const std::map<std::string, EventHistory, std::less<>>& events() const {
+    return events_;
+  }
 
  private:
-  std::map<std::string, Event, std::less<>> events_;
+  std::map<std::string, EventHistory, std::less<>> events_;
 };
 
 namespace monitor_detail {
@@ -152,25 +155,26 @@ class Monitor {
   // The ids of the sessions that have sent MONITOR. The class Clients removes ended sessions.
   std::vector<std::uint64_t> watchers;
 
-  [[nodiscard]] bool is_on() const { return !watchers.empty(); }
+  [[nodiscard]] bool has_watchers() const { return !watchers.empty(); }
   // Queues a line that shows the request to MONITOR clients. Drops it if the buffer is full.
-  void show(std::uint64_t wall_us, std::string_view address, std::span<const std::string_view> args,
-            std::uint32_t database = 0) {
+  void record_request(std::uint64_t wall_us, std::string_view address,
+                      std::span<const std::string_view> args, std::uint32_t database = 0) {
     last_request_at_us_ = wall_us;
     if (lines_.size() >= kMaxBufferedLineBytes) {
       ++dropped_lines_;
       return;
     }
     monitor_detail::append_line_prefix(lines_, wall_us, address, database);
-    for (const std::string& argument : logged_arguments(args)) {
+    for (const std::string& argument : format_arguments_for_log(args)) {
       lines_ += ' ';
-      append_c_string(lines_, argument);
+      append_quoted_string(lines_, argument);
     }
     lines_ += "\r\n";
   }
   // Adds a line for a command that a script has called. In `arguments`, each argument is already
   // quoted and preceded by a space.
-  void show_script_call(std::uint64_t wall_us, std::uint32_t database, std::string_view arguments) {
+  void record_script_call(std::uint64_t wall_us, std::uint32_t database,
+                          std::string_view arguments) {
     if (lines_.size() >= kMaxBufferedLineBytes) return (void)++dropped_lines_;
     monitor_detail::append_line_prefix(lines_, wall_us, "lua", database);
     lines_.append(arguments).append("\r\n");
@@ -229,8 +233,8 @@ inline bool is_secret(std::span<const std::string_view> args, std::size_t index)
 // number of arguments, and `size_of(i)` the original size of argument i. `args` may already be
 // truncated to the first kMaxArguments.
 template <class SizeOf>
-std::vector<std::string> logged(std::span<const std::string_view> args, std::size_t count,
-                                SizeOf size_of) {
+std::vector<std::string> truncate_and_redact(std::span<const std::string_view> args,
+                                             std::size_t count, SizeOf size_of) {
   // If there are too many arguments, the last element says how many were omitted.
   const std::size_t shown = count > kMaxArguments ? kMaxArguments - 1 : count;
   std::vector<std::string> texts;
@@ -246,8 +250,9 @@ std::vector<std::string> logged(std::span<const std::string_view> args, std::siz
 
 }  // namespace slow_log_detail
 
-inline std::vector<std::string> logged_arguments(std::span<const std::string_view> args) {
-  return slow_log_detail::logged(args, args.size(), [&](std::size_t i) { return args[i].size(); });
+inline std::vector<std::string> format_arguments_for_log(std::span<const std::string_view> args) {
+  return slow_log_detail::truncate_and_redact(args, args.size(),
+                                              [&](std::size_t i) { return args[i].size(); });
 }
 
 inline SavedArguments::SavedArguments(std::span<const std::string_view> args)
@@ -268,7 +273,7 @@ inline SavedArguments::SavedArguments(std::span<const std::string_view> args)
   }
 }
 
-inline std::vector<std::string> SavedArguments::logged() const {
+inline std::vector<std::string> SavedArguments::format_for_log() const {
   namespace detail = slow_log_detail;
   std::vector<std::size_t> sizes(std::min(argument_count_, detail::kMaxArguments));
   std::vector<std::string_view> args;
@@ -278,7 +283,8 @@ inline std::vector<std::string> SavedArguments::logged() const {
     next += sizeof(size_bytes);
     next += args.emplace_back(next, std::min(size_bytes, detail::kMaxArgumentSizeBytes)).size();
   }
-  return detail::logged(args, argument_count_, [&](std::size_t i) { return sizes[i]; });
+  return detail::truncate_and_redact(args, argument_count_,
+                                     [&](std::size_t i) { return sizes[i]; });
 }
 
 }  // namespace seshat

@@ -93,7 +93,7 @@ class AsioWatch {
 class EpollWatch {
  public:
   explicit EpollWatch(asio::io_context& loop);
-  [[nodiscard]] asio::io_context& context() { return idle_context_; }
+  [[nodiscard]] asio::io_context& context() { return socket_context_; }
 
   // Adds the socket to epoll, unless it was added before. Returns an error if the system can watch
   // no more sockets.
@@ -112,7 +112,7 @@ class EpollWatch {
 
   // The io_context that owns the sockets. It is never run, so that socket events do not also wake
   // asio's own reactor.
-  asio::io_context idle_context_{1};
+  asio::io_context socket_context_{1};
   asio::posix::stream_descriptor epoll_;
   bool has_epoll_events_ = false;
 };

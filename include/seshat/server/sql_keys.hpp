@@ -35,42 +35,43 @@
 namespace seshat {
 
 // Executes Redis commands on behalf of SQL queries and seshat.at_commit().
-class SqlKeys final : public sql::Keys {
+class SqlRedisBridge final : public sql::RedisBridge {
  public:
-  SqlKeys(Server& server, ReplicatedStore& store, const kv::Limits& limits, const Config& config)
+  SqlRedisBridge(Server& server, ReplicatedStore& store, const kv::Limits& limits,
+                 const Config& config)
       : server_(server),
         store_(store),
         database_count_(static_cast<std::uint32_t>(config.client.databases)),
         limits_(limits) {
     // Use the size limit that all nodes share, because any node may have to execute a Redis command
     // that an SQL transaction has committed.
-    limits_.max_request_size_bytes = config.common_request_bytes();
+    limits_.max_request_size_bytes = config.cluster_max_request_bytes();
   }
 
   // Refreshes this object's copies of the routing table, the access rules and the cluster's version
   // and features.
-  void tick(Access access) {
+  void refresh_cluster_state(AccessMode access) {
     const std::lock_guard lock(mutex_);
     if (routing_.map().epoch != store_.routing().map().epoch) {
       routing_ = store_.routing();
       outbox_routing_ = outbox_routing_of(routing_);
     }
-    limits_.databases = std::min(database_count_, routing_.databases());
-    access_ = access;
+    limits_.databases = std::min(database_count_, routing_.database_count());
+    access_mode_ = access;
     cluster_version_ = store_.cluster_version();
-    all_nodes_have_lua_ = store_.all_have_lua();
+    all_nodes_have_lua_ = store_.all_nodes_have_lua();
   }
   // Returns whether Redis clients are subject to access control.
-  [[nodiscard]] Access access() const override { return access_; }
-  [[nodiscard]] bool lacks_lua_for(const sql::KeyCommand& key_command) const override {
+  [[nodiscard]] AccessMode access_mode() const override { return access_mode_; }
+  [[nodiscard]] bool lacks_lua_for(const sql::RedisCommand& key_command) const override {
     return !all_nodes_have_lua_ && is_script(key_command);
   }
 
-  void run(sql::KeyCommand key_command, bool may_write,
-           std::function<void(std::string)> done) override {
+  void run_command(sql::RedisCommand key_command, bool may_write,
+                   std::function<void(std::string)> done) override {
     const std::vector<std::string_view> args(key_command.words.begin(), key_command.words.end());
     std::unique_lock lock(mutex_);
-    const Result<const Command*> command = find(key_command.database, args);
+    const Result<const Command*> command = find_allowed_command(key_command.database, args);
     lock.unlock();
     std::string problem = command ? "" : command.error().text;
     if (command && (*command)->is_write() && !may_write) {
@@ -92,21 +93,23 @@ class SqlKeys final : public sql::Keys {
     });
   }
 
-  [[nodiscard]] Result<GroupId> check(const sql::KeyCommand& key_command) const override {
+  [[nodiscard]] Result<GroupId> validate_outbox_command(
+      const sql::RedisCommand& key_command) const override {
     const std::lock_guard lock(mutex_);
     const std::vector<std::string_view> args(key_command.words.begin(), key_command.words.end());
-    if (TransactionQueue::size_of(args) > limits_.max_request_size_bytes) {
+    if (TransactionQueue::command_size_bytes(args) > limits_.max_request_size_bytes) {
       return Error{"ERR request too large: see limits.max_request_size_bytes"};
     }
-    if (outbox::is_publish(args) && key_command.database < limits_.databases) {
-      if (args[1].size() > kMaxChannelBytes) return Error{std::string(kChannelTooLarge)};
+    if (outbox::is_publish_command(args) && key_command.database < limits_.databases) {
+      if (args[1].size() > kMaxChannelBytes) return Error{std::string(kChannelTooLargeError)};
       return outbox_routing_.shard_of(key_command.database, slot_of(args[1]));
     }
-    const Result<const Command*> found = find(key_command.database, args);
+    const Result<const Command*> found = find_allowed_command(key_command.database, args);
     if (!found) return found.error();
     const Command& command = **found;
     const std::vector<std::string_view> keys = kv::keys_of(args);
-    const bool runs_script = command.has(kScripting) && command.reach == Reach::kKeys;
+    const bool runs_script =
+        command.has_flag(kScripting) && command.access_scope == AccessScope::kKeys;
     if (!command.is_write() || (keys.empty() && !runs_script)) {
       return Error{"ERR at_commit takes commands that name and change keys, scripts, and PUBLISH"};
     }
@@ -115,12 +118,12 @@ class SqlKeys final : public sql::Keys {
     const std::string problem = kv::check_write(command, args, limits_, key_command.database, true);
     if (!problem.empty()) return Error{problem.substr(1, problem.size() - 3)};
     const Slot slot = keys.empty() ? 0 : slot_of(keys.front());
-    if (routing_.scope_of(key_command.database) != KeyScope::Kind::kAll) {
+    if (routing_.key_scope_for(key_command.database) != KeyScope::Kind::kAll) {
       const std::string_view why =
-          key_scope::shard_scope_error(command, args, !routing_.is_sharded(key_command.database));
+          key_scope::cross_shard_error(command, args, !routing_.is_sharded(key_command.database));
       if (!why.empty()) return Error{std::string(why)};
       if (routing_.is_sharded(key_command.database) &&
-          !key_scope::is_in_slot(command, args, slot)) {
+          !key_scope::are_keys_in_slot(command, args, slot)) {
         return Error{
             "CROSSSLOT the keys have different slots: call at_commit for each, give them a hash "
             "tag, or set seshat.database to a single-shard database"};
@@ -129,11 +132,12 @@ class SqlKeys final : public sql::Keys {
     return outbox_routing_.shard_of(key_command.database, slot);
   }
 
-  void execute(Batch batch, std::function<void(BatchResult)> done) override {
+  void execute_batch(OutboxBatch batch, std::function<void(BatchResult)> done) override {
     store_.post([this, batch = std::move(batch), done = std::move(done)] {
-      tick(access_);
-      if (std::ranges::any_of(batch.rows,
-                              [this](const Row& row) { return needs_newer_cluster_version(row); }))
+      refresh_cluster_state(access_mode_);
+      if (std::ranges::any_of(batch.rows, [this](const OutboxRow& row) {
+            return needs_newer_cluster_version(row);
+          }))
         return done({});
       const auto all = std::make_shared<std::pair<BatchResult, std::size_t>>(
           BatchResult{BatchResult::Status::kDone}, 1);
@@ -144,21 +148,22 @@ class SqlKeys final : public sql::Keys {
         all->first.errors.merge(part.errors);
         if (--all->second == 0) done(std::move(all->first));
       };
-      std::map<GroupId, std::vector<Row>> rows_by_shard;
-      for (const Row& row : batch.rows) {
+      std::map<GroupId, std::vector<OutboxRow>> rows_by_shard;
+      for (const OutboxRow& row : batch.rows) {
         const std::vector<std::string_view> args(row.command.words.begin(),
                                                  row.command.words.end());
-        const Result<GroupId> allowed = routing_.routing_epoch() == 0
-                                            ? batch.shard
-                                            : check(row.command);  // recheck after a reshard
+        const Result<GroupId> allowed =
+            routing_.routing_epoch() == 0
+                ? batch.shard
+                : validate_outbox_command(row.command);  // recheck after a reshard
         if (allowed)
-          rows_by_shard[routing_.shard_of(row.command.database, outbox::slot_of_row(args))]
+          rows_by_shard[routing_.shard_of(row.command.database, outbox::slot_of_command(args))]
               .push_back(row);
         if (!allowed) all->first.errors[row.id] = allowed.error().text;
       }
       all->second += rows_by_shard.size();
       for (auto& [shard, rows] : rows_by_shard)
-        propose({shard, batch.source, batch.number, std::move(rows)}, add);
+        propose_batch({shard, batch.source, batch.number, std::move(rows)}, add);
       add({BatchResult::Status::kDone});
     });
   }
@@ -168,49 +173,50 @@ class SqlKeys final : public sql::Keys {
   // transactions wait. There is one queue for each of the cluster's initial shards. So the commands
   // for a key stay in one queue, and in order, even if the key moves to another shard.
   [[nodiscard]] static RoutingTable outbox_routing_of(const RoutingTable& routing) {
-    return RoutingTable(founding_map(founding_shards(routing.map())));
+    return RoutingTable(initial_shard_map(initial_shard_count(routing.map())));
   }
   // Proposes a batch of outbox commands to its shard, and passes the result to `done`.
-  void propose(const Batch& batch, const std::function<void(BatchResult)>& done) {
-    const std::vector<std::string> arguments = arguments_of(batch);
+  void propose_batch(const OutboxBatch& batch, const std::function<void(BatchResult)>& done) {
+    const std::vector<std::string> arguments = encode_batch(batch);
     Operation operation;
     operation.type = OperationType::kOutbox;
-    if (std::ranges::any_of(batch.rows, is_script, &Row::command)) {
-      if (!store_.all_have_lua()) return done({});
+    if (std::ranges::any_of(batch.rows, is_script, &OutboxRow::command)) {
+      if (!store_.all_nodes_have_lua()) return done({});
       operation.type = OperationType::kOutboxScripts;
       operation.max_key_size_bytes = limits_.max_key_size_bytes;
       operation.max_transaction_size_bytes = limits_.max_transaction_size_bytes;
       operation.scope.kind =
-          routing_.is_sharded(0) ? KeyScope::Kind::kEachSlot : routing_.scope_of(0);
+          routing_.is_sharded(0) ? KeyScope::Kind::kEachSlot : routing_.key_scope_for(0);
     }
     operation.max_value_size_bytes = limits_.max_value_size_bytes;
     operation.routing_epoch = routing_.routing_epoch();
-    operation.awaits_locks = !routing_.has_one_owner();
+    operation.awaits_locks = !routing_.is_unsharded_cluster();
     operation.arguments.assign(arguments.begin(), arguments.end());
     (void)store_.propose(
         batch.shard, std::move(operation),
         waiters_.add([done](const Outcome* outcome) { done(batch_result_of(outcome)); }));
   }
-  [[nodiscard]] static bool is_script(const sql::KeyCommand& key_command) {
+  [[nodiscard]] static bool is_script(const sql::RedisCommand& key_command) {
     const std::vector<std::string_view> args(key_command.words.begin(), key_command.words.end());
     const Command* command = kv::find(args);
-    return command != nullptr && command->has(kScripting);
+    return command != nullptr && command->has_flag(kScripting);
   }
   // Looks up the Redis command in `args`. Returns an error if the call is invalid, or if SQL may
   // not run that command.
-  [[nodiscard]] Result<const Command*> find(std::uint32_t database, Args args) const {
+  [[nodiscard]] Result<const Command*> find_allowed_command(std::uint32_t database,
+                                                            Args args) const {
     if (database >= limits_.databases) {
       return Error{"ERR DB index is out of range: see seshat.database and client.databases"};
     }
     const Command* command = kv::find(args);
-    if (command == nullptr || !command->accesses_keys() || command->has(kAdmin) ||
+    if (command == nullptr || !command->accesses_keys() || command->has_flag(kAdmin) ||
         command->kind == CommandKind::kWatch) {
       const std::string_view name = args.empty() ? "" : args[0].substr(0, 64);
       return Error{"ERR '" + std::string(name) + "' is not a command about keys"};
     }
     if (command->first_version > cluster_version_) return Error{command_too_new_error(*command)};
     const std::string name(command->name);
-    if (!arity_fits(*command, args.size())) {
+    if (!has_valid_arity(*command, args.size())) {
       return Error{"ERR wrong number of arguments for '" + name + "' command"};
     }
     if (command->block_timeout != nullptr && command->block_timeout(args)) {
@@ -222,13 +228,13 @@ class SqlKeys final : public sql::Keys {
   // Returns whether the row's command needs a newer cluster version than this node has seen. If so,
   // the caller can retry later. An earlier SQL primary accepted the command, so the cluster already
   // has that version, and this node will learn of it.
-  [[nodiscard]] bool needs_newer_cluster_version(const Row& row) const {
+  [[nodiscard]] bool needs_newer_cluster_version(const OutboxRow& row) const {
     const std::vector<std::string_view> args(row.command.words.begin(), row.command.words.end());
     const Command* command = kv::find(args);
     return command != nullptr && command->first_version > cluster_version_;
   }
   // Encodes a batch of outbox commands as the arguments of a log entry.
-  [[nodiscard]] static std::vector<std::string> arguments_of(const Batch& batch) {
+  [[nodiscard]] static std::vector<std::string> encode_batch(const OutboxBatch& batch) {
     std::vector<std::string> arguments = {batch.source, std::to_string(batch.number)};
     for (const auto& [id, command] : batch.rows) {
       for (const std::uint64_t number :
@@ -243,12 +249,12 @@ class SqlKeys final : public sql::Keys {
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry)
       return {BatchResult::Status::kTryAgain};
     if (outcome->kind != Outcome::Kind::kReply) return {BatchResult::Status::kTooLarge};
-    return {BatchResult::Status::kDone, outbox::errors_by_id(outcome->reply)};
+    return {BatchResult::Status::kDone, outbox::parse_errors_by_row_id(outcome->reply)};
   }
 
   Server& server_;
   ReplicatedStore& store_;
-  // Guards routing_, outbox_routing_ and limits_, which tick() changes and other threads read.
+  // Guards routing_, outbox_routing_ and limits_, which refresh_cluster_state() changes and other threads read.
   mutable std::mutex mutex_;
   RoutingTable routing_ = store_.routing();
   // Maps each key to the queue for its Redis commands from SQL; see outbox_routing_of().
@@ -257,7 +263,7 @@ class SqlKeys final : public sql::Keys {
   kv::Limits limits_;
   CallbackWaiters waiters_;
   // Whether Redis clients are subject to access control.
-  std::atomic<Access> access_{Access::kUnknown};
+  std::atomic<AccessMode> access_mode_{AccessMode::kUnknown};
   std::atomic<bool> all_nodes_have_lua_{false};
   std::atomic<ClusterVersion> cluster_version_{ClusterVersion::k1_0};
 };

@@ -32,7 +32,7 @@
 namespace seshat::process_info {
 
 // Formats a size as Redis does, for example "1.47M".
-[[nodiscard]] inline std::string human_size(std::uint64_t size_bytes) {
+[[nodiscard]] inline std::string format_human_size(std::uint64_t size_bytes) {
   constexpr std::string_view kUnits = "BKMGTP";
   if (size_bytes < 1024) return std::to_string(size_bytes) + "B";
   std::size_t unit = 0;
@@ -57,7 +57,7 @@ namespace seshat::process_info {
   return format_hundredths(size_bytes / 1024 * 100 + size_bytes % 1024 * 100 / 1024);
 }
 
-// The memory figures that the caller supplies to append_memory().
+// The memory figures that the caller supplies to append_memory_section().
 struct MemoryUse {
   std::uint64_t peak_bytes = 0;     // highest memory usage so far
   std::uint64_t startup_bytes = 0;  // memory usage after startup, excluding data_bytes
@@ -70,38 +70,38 @@ struct MemoryUse {
 // Appends this process's lines of INFO memory. All memory whose use is unknown is reported as
 // fragmentation, because asking malloc for its free memory would stop all threads for up to a
 // second.
-inline void append_memory(std::string& out, const MemoryUse& use) {
+inline void append_memory_section(std::string& out, const MemoryUse& use) {
   const ProcessMemory now = process_memory();
   const std::uint64_t data_bytes = std::min(use.data_bytes, now.used_bytes);
   const std::uint64_t known_bytes =
       std::min(use.startup_bytes + data_bytes + use.clients_bytes, now.used_bytes);
   const auto append_size = [&](const std::string& name, std::uint64_t size_bytes) {
-    node_info::line(out, name, size_bytes);
-    node_info::line(out, name + "_human", human_size(size_bytes));
+    node_info::append_field(out, name, size_bytes);
+    node_info::append_field(out, name + "_human", format_human_size(size_bytes));
   };
   append_size("used_memory", now.used_bytes);
   append_size("used_memory_rss", now.resident_bytes);
   append_size("used_memory_peak", std::max(use.peak_bytes, now.used_bytes));
-  node_info::line(out, "used_memory_startup", use.startup_bytes);
-  node_info::line(out, "used_memory_dataset", data_bytes);
-  node_info::line(out, "used_memory_overhead", now.used_bytes - data_bytes);
+  node_info::append_field(out, "used_memory_startup", use.startup_bytes);
+  node_info::append_field(out, "used_memory_dataset", data_bytes);
+  node_info::append_field(out, "used_memory_overhead", now.used_bytes - data_bytes);
   append_size("total_system_memory", machine_memory_bytes());
   append_size("maxmemory", use.limit_bytes);
-  node_info::line(out, "maxmemory_policy", "noeviction");
+  node_info::append_field(out, "maxmemory_policy", "noeviction");
   if (known_bytes == 0) return;
-  node_info::line(out, "mem_fragmentation_ratio",
-                  format_hundredths(now.used_bytes * 100 / known_bytes));
-  node_info::line(out, "mem_fragmentation_bytes", now.used_bytes - known_bytes);
+  node_info::append_field(out, "mem_fragmentation_ratio",
+                          format_hundredths(now.used_bytes * 100 / known_bytes));
+  node_info::append_field(out, "mem_fragmentation_bytes", now.used_bytes - known_bytes);
 }
 
 // Appends the operating system, as "os:Linux 6.1.0 x86_64".
-inline void append_os(std::string& out) {
+inline void append_os_line(std::string& out) {
 #if __has_include(<sys/utsname.h>)
   utsname system{};
   if (uname(&system) != 0) return;
   const auto text = [](const char* field) { return std::string(field); };
-  node_info::line(out, "os",
-                  text(system.sysname) + " " + text(system.release) + " " + text(system.machine));
+  node_info::append_field(
+      out, "os", text(system.sysname) + " " + text(system.release) + " " + text(system.machine));
 #else
   (void)out;
 #endif
@@ -109,7 +109,7 @@ inline void append_os(std::string& out) {
 
 // Appends the section "cpu" of INFO. Call it on the event loop, because the calling thread is
 // reported as the main thread.
-inline void append_cpu(std::string& out) {
+inline void append_cpu_section(std::string& out) {
 #if __has_include(<sys/resource.h>)
   const auto seconds = [](const timeval& time) {
     std::string micros = std::to_string(time.tv_usec);
@@ -119,8 +119,8 @@ inline void append_cpu(std::string& out) {
   const auto append = [&](int whose, const std::string& suffix) {
     rusage usage{};
     if (getrusage(whose, &usage) != 0) return;
-    node_info::line(out, "used_cpu_sys" + suffix, seconds(usage.ru_stime));
-    node_info::line(out, "used_cpu_user" + suffix, seconds(usage.ru_utime));
+    node_info::append_field(out, "used_cpu_sys" + suffix, seconds(usage.ru_stime));
+    node_info::append_field(out, "used_cpu_user" + suffix, seconds(usage.ru_utime));
   };
   append(RUSAGE_SELF, "");
   append(RUSAGE_CHILDREN, "_children");
@@ -134,7 +134,7 @@ inline void append_cpu(std::string& out) {
 
 // Measures events per second over the last one or two seconds. If samples are further apart, it
 // measures since the last sample.
-class Rate {
+class RateMeter {
  public:
   // Records `count`, the total number of events so far. Calls need not be evenly spaced.
   void sample(std::uint64_t now_ms, std::uint64_t count) {
@@ -167,13 +167,13 @@ namespace seshat {
 class ServerStats {
  public:
   struct CommandStats {
-    Histogram took;              // latencies of the calls
-    std::uint64_t failed = 0;    // calls that returned an error
-    std::uint64_t rejected = 0;  // calls refused before they ran; not timed
-    std::uint64_t nested = 0;    // calls inside transactions and scripts; not timed
+    Histogram latencies;               // latencies of the calls
+    std::uint64_t failed_calls = 0;    // calls that returned an error
+    std::uint64_t rejected_calls = 0;  // calls refused before they ran; not timed
+    std::uint64_t nested_calls = 0;    // calls inside transactions and scripts; not timed
   };
   struct RequestSummary {
-    std::string_view client;  // the client's address
+    std::string_view client_address;  // the client's address
     std::string_view client_name;
     std::string_view command;
     bool is_write = false;
@@ -192,8 +192,8 @@ class ServerStats {
   std::uint64_t bytes_read = 0;
   std::uint64_t bytes_written = 0;
   std::uint64_t longest_iteration_us = 0;
-  std::uint64_t reads = 0;           // reads from client sockets
-  std::uint64_t writes = 0;          // writes to client sockets
+  std::uint64_t socket_reads = 0;    // reads from client sockets
+  std::uint64_t socket_writes = 0;   // writes to client sockets
   std::uint64_t threaded_reads = 0;  // reads by I/O threads; included in `reads`
   std::uint64_t threaded_writes = 0;
   std::uint64_t keyspace_hits = 0;  // keys that reads have found
@@ -204,9 +204,9 @@ class ServerStats {
   // The number of requests that use several databases. Such requests fail if the cluster has more
   // than one shard.
   std::uint64_t cross_database_commands = 0;
-  process_info::Rate command_rate;
-  process_info::Rate input_rate;  // bytes per second
-  process_info::Rate output_rate;
+  process_info::RateMeter command_rate;
+  process_info::RateMeter input_rate;  // bytes per second
+  process_info::RateMeter output_rate;
   // The number of requests refused by each limit, keyed by the name of its setting.
   std::map<std::string_view, std::uint64_t> limit_refusals = {{"limits.max_key_size_bytes", 0},
                                                               {"limits.max_memory_per_write_mb", 0},
@@ -218,7 +218,7 @@ class ServerStats {
                                                               {"client-output-buffer-limit", 0}};
 
   // Values that CONFIG RESETSTAT keeps.
-  std::uint64_t in_flight = 0;                  // number of requests that await their reply
+  std::uint64_t requests_in_flight = 0;         // number of requests that await their reply
   std::uint64_t used_memory_startup_bytes = 0;  // memory usage after startup, excluding data
   std::uint64_t used_memory_peak_bytes = 0;
   std::uint64_t memory_sampled_at_ms = 0;
@@ -240,7 +240,7 @@ class ServerStats {
   // Resets the counters, for CONFIG RESETSTAT.
   void reset() {
     ServerStats next;
-    next.in_flight = in_flight;
+    next.requests_in_flight = requests_in_flight;
     next.used_memory_startup_bytes = used_memory_startup_bytes;
     next.used_memory_peak_bytes = used_memory_peak_bytes;
     next.memory_sampled_at_ms = memory_sampled_at_ms;
@@ -253,40 +253,40 @@ class ServerStats {
   // ---- Requests
   // Counts one call of a command. `command` must point into the command table, which is never
   // freed.
-  void count(std::string_view command, std::uint64_t took_us, bool failed) {
-    if (last_stats_ == nullptr || last_command_.data() != command.data()) {
+  void record_call(std::string_view command, std::uint64_t took_us, bool failed) {
+    if (last_command_stats_ == nullptr || last_command_.data() != command.data()) {
       last_command_ = command;
-      last_stats_ = &commands_[command];
+      last_command_stats_ = &stats_by_command_[command];
     }
-    last_stats_->took.add(took_us);
-    last_stats_->failed += failed ? 1 : 0;
+    last_command_stats_->latencies.add(took_us);
+    last_command_stats_->failed_calls += failed ? 1 : 0;
   }
-  [[nodiscard]] const std::map<std::string_view, CommandStats>& commands() const {
-    return commands_;
+  [[nodiscard]] const std::map<std::string_view, CommandStats>& stats_by_command() const {
+    return stats_by_command_;
   }
   // Returns the latencies of all commands together.
   [[nodiscard]] Histogram latencies() const {
     Histogram all;
-    for (const auto& [name, command] : commands_) all.add(command.took);
+    for (const auto& [name, command] : stats_by_command_) all.add(command.latencies);
     return all;
   }
   // Counts calls inside a transaction or script. Their time is attributed to EXEC or to the script.
-  void count_nested(std::string_view command, std::uint64_t calls, std::uint64_t failed) {
-    CommandStats& stats = commands_[command];
-    stats.nested += calls;
-    stats.failed += failed;
+  void record_nested_calls(std::string_view command, std::uint64_t calls, std::uint64_t failed) {
+    CommandStats& stats = stats_by_command_[command];
+    stats.nested_calls += calls;
+    stats.failed_calls += failed;
   }
 
   // Counts a request that was refused before its command ran. `command` must point into the command
   // table, or be empty for an unknown command.
-  void count_refused(std::string_view command) {
+  void record_refused_request(std::string_view command) {
     ++refused_request_count_;
-    if (!command.empty()) ++commands_[command].rejected;
+    if (!command.empty()) ++stats_by_command_[command].rejected_calls;
   }
   // Returns how many requests were refused before their command ran.
-  [[nodiscard]] std::uint64_t refused() const { return refused_request_count_; }
+  [[nodiscard]] std::uint64_t refused_request_count() const { return refused_request_count_; }
   // Counts errors by their first word, such as "ERR". The number of different words is bounded.
-  void count_error(std::string_view text) {
+  void record_error(std::string_view text) {
     ++error_count_;
     const std::string_view word =
         text.substr(0, std::min(text.find_first_of(" \r\n"), text.size()));
@@ -298,21 +298,21 @@ class ServerStats {
     }
   }
   // Returns the total number of error replies.
-  [[nodiscard]] std::uint64_t errors() const { return error_count_; }
+  [[nodiscard]] std::uint64_t error_count() const { return error_count_; }
 
   // ---- Sections of INFO
   // Appends one line for each command:
   // "cmdstat_get:calls=2,usec=11,usec_per_call=5.50,rejected_calls=0,failed_calls=0".
   void append_command_stats(std::string& out) const {
-    for (const auto& [name, stats] : commands_) {
-      const std::uint64_t calls = stats.took.count() + stats.nested;
-      const std::uint64_t took_us = stats.took.sum_us();
+    for (const auto& [name, stats] : stats_by_command_) {
+      const std::uint64_t calls = stats.latencies.count() + stats.nested_calls;
+      const std::uint64_t took_us = stats.latencies.sum_us();
       out.append("cmdstat_").append(name);
       out += ":calls=" + std::to_string(calls) + ",usec=" + std::to_string(took_us) +
              ",usec_per_call=" +
              process_info::format_hundredths(calls == 0 ? 0 : took_us * 100 / calls) +
-             ",rejected_calls=" + std::to_string(stats.rejected) +
-             ",failed_calls=" + std::to_string(stats.failed) + "\r\n";
+             ",rejected_calls=" + std::to_string(stats.rejected_calls) +
+             ",failed_calls=" + std::to_string(stats.failed_calls) + "\r\n";
     }
   }
   // Appends one line for each error prefix: "errorstat_ERR:count=2".
@@ -324,9 +324,9 @@ class ServerStats {
   // Appends one line for each command:
   // "latency_percentiles_usec_get:p50=8.000,p99=16.000,p99.9=64.000".
   void append_latency_stats(std::string& out) const {
-    for (const auto& [name, stats] : commands_) {
-      if (stats.took.count() == 0) continue;
-      const auto percentile = [&took = stats.took](std::uint64_t per_mille) {
+    for (const auto& [name, stats] : stats_by_command_) {
+      if (stats.latencies.count() == 0) continue;
+      const auto percentile = [&took = stats.latencies](std::uint64_t per_mille) {
         return std::to_string(took.percentile_us(per_mille)) + ".000";
       };
       out.append("latency_percentiles_usec_").append(name);
@@ -338,10 +338,10 @@ class ServerStats {
  private:
   static constexpr std::size_t kMaxErrorKinds = 128;
 
-  std::map<std::string_view, CommandStats> commands_;
-  // The name of the command that was counted last. `last_stats_` points to its statistics.
+  std::map<std::string_view, CommandStats> stats_by_command_;
+  // The name of the command that was counted last. `last_command_stats_` points to its statistics.
   std::string_view last_command_;
-  CommandStats* last_stats_ = nullptr;
+  CommandStats* last_command_stats_ = nullptr;
   std::map<std::string, std::uint64_t, std::less<>> error_counts_by_prefix_;
   std::uint64_t error_count_ = 0;
   std::uint64_t refused_request_count_ = 0;

@@ -50,9 +50,10 @@ using SharedText = std::shared_ptr<const std::string>;
 struct PublishedMessage {
   std::string_view channel;
   std::string_view text;
-  bool is_sharded = false;          // sent with SPUBLISH
-  std::optional<bool> by_tls = {};  // if set, deliver only to TLS (true) or non-TLS (false) clients
-  std::uint32_t database = 0;       // database that the publisher has selected
+  bool is_sharded = false;  // sent with SPUBLISH
+  std::optional<bool> tls_filter =
+      {};                      // if set, deliver only to TLS (true) or non-TLS (false) clients
+  std::uint32_t database = 0;  // database that the publisher has selected
 
   [[nodiscard]] SubscriptionKind kind() const {
     return is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel;
@@ -85,17 +86,18 @@ struct PublishedMessage {
 class Subscriber {
  public:
   // Returns whether the client has any subscription.
-  [[nodiscard]] bool has_any() const { return !names_.empty(); }
+  [[nodiscard]] bool has_subscriptions() const { return !subscribed_names_.empty(); }
   // Returns how many subscriptions of this kind the client has.
-  [[nodiscard]] std::size_t count(SubscriptionKind kind) const {
+  [[nodiscard]] std::size_t subscription_count(SubscriptionKind kind) const {
     return counts_by_kind_[static_cast<std::size_t>(kind)];
   }
   // Returns the client's channels or patterns in alphabetical order. The strings are copies, so the
   // caller can unsubscribe while iterating.
-  [[nodiscard]] std::vector<std::string> names(SubscriptionKind kind) const {
+  [[nodiscard]] std::vector<std::string> subscribed_names(SubscriptionKind kind) const {
     std::vector<std::string> names;
-    names.reserve(count(kind));
-    for (auto at = names_.lower_bound({kind, {}}); at != names_.end() && at->first == kind; ++at) {
+    names.reserve(subscription_count(kind));
+    for (auto at = subscribed_names_.lower_bound({kind, {}});
+         at != subscribed_names_.end() && at->first == kind; ++at) {
       names.emplace_back(at->second);
     }
     return names;
@@ -107,7 +109,7 @@ class Subscriber {
  private:
   friend class Subscriptions;
   // The client's channels and patterns. The views point into the map keys of Subscriptions.
-  std::set<std::pair<SubscriptionKind, std::string_view>> names_;
+  std::set<std::pair<SubscriptionKind, std::string_view>> subscribed_names_;
   std::array<std::size_t, 3> counts_by_kind_{};
   std::size_t memory_bytes_ = 0;
 };
@@ -119,28 +121,29 @@ class Subscriptions {
   // Subscribes a client to `name`. Returns false if it was already subscribed.
   bool add(std::uint64_t client, Subscriber& subscriber, SubscriptionKind kind,
            std::string_view name) {
-    if (subscriber.names_.contains({kind, name})) return false;
-    SubscribersByName& names = names_[static_cast<std::size_t>(kind)];
+    if (subscriber.subscribed_names_.contains({kind, name})) return false;
+    SubscribersByName& names = subscribers_by_kind_[static_cast<std::size_t>(kind)];
     auto found = names.find(name);
     if (found == names.end()) found = names.emplace(std::string(name), ClientIds{}).first;
     found->second.push_back(client);
-    subscriber.names_.emplace(kind, found->first);
+    subscriber.subscribed_names_.emplace(kind, found->first);
     ++subscriber.counts_by_kind_[static_cast<std::size_t>(kind)];
-    subscriber.memory_bytes_ += name.size() + kOverheadBytes;
+    subscriber.memory_bytes_ += name.size() + kSubscriptionOverheadBytes;
     return true;
   }
   // Unsubscribes a client from `name`. Returns false if it was not subscribed.
   bool remove(std::uint64_t client, Subscriber& subscriber, SubscriptionKind kind,
               std::string_view name) {
-    if (subscriber.names_.erase({kind, name}) == 0) return false;
+    if (subscriber.subscribed_names_.erase({kind, name}) == 0) return false;
     --subscriber.counts_by_kind_[static_cast<std::size_t>(kind)];
-    subscriber.memory_bytes_ -= name.size() + kOverheadBytes;
+    subscriber.memory_bytes_ -= name.size() + kSubscriptionOverheadBytes;
     remove_subscriber(client, kind, name);
     return true;
   }
   // Removes all subscriptions of a client. Call it before the client is destroyed.
   void remove_all(std::uint64_t client, Subscriber& subscriber) {
-    for (const auto& [kind, name] : subscriber.names_) remove_subscriber(client, kind, name);
+    for (const auto& [kind, name] : subscriber.subscribed_names_)
+      remove_subscriber(client, kind, name);
     subscriber = Subscriber();
   }
 
@@ -157,20 +160,20 @@ class Subscriptions {
   // visit. `visit` must not change subscriptions. Returns the work done, in pattern-matching steps.
   // Stops after `max_steps`; call again with the same `search` to resume.
   template <class Visit>
-  std::uint64_t match(const PublishedMessage& message, MatchCursor& search, std::uint64_t max_steps,
-                      Visit visit) const {
+  std::uint64_t visit_receivers(const PublishedMessage& message, MatchCursor& search,
+                                std::uint64_t max_steps, Visit visit) const {
     if (!search.next_pattern) {
-      const auto found = names_of(message.kind()).find(message.channel);
-      if (found != names_of(message.kind()).end()) {
+      const auto found = subscribers_by_name(message.kind()).find(message.channel);
+      if (found != subscribers_by_name(message.kind()).end()) {
         visit(static_cast<const std::string*>(nullptr), found->second);
       }
     }
-    const SubscribersByName& patterns = names_of(SubscriptionKind::kPattern);
+    const SubscribersByName& patterns = subscribers_by_name(SubscriptionKind::kPattern);
     auto next = search.next_pattern ? patterns.lower_bound(*search.next_pattern) : patterns.begin();
     if (message.is_sharded) next = patterns.end();  // patterns match no shard channels
     std::uint64_t steps = 0;
     for (; next != patterns.end() && steps < max_steps; ++next) {
-      steps += try_pattern(message, *next, visit);
+      steps += visit_if_pattern_matches(message, *next, visit);
     }
     search.has_ended = next == patterns.end();
     if (!search.has_ended) search.next_pattern = next->first;
@@ -180,27 +183,28 @@ class Subscriptions {
   template <class Visit>
   void match(const PublishedMessage& message, Visit visit) const {
     MatchCursor search;
-    (void)match(message, search, GlobMatcher::kUnlimited, visit);
+    (void)visit_receivers(message, search, GlobMatcher::kUnlimited, visit);
   }
 
   [[nodiscard]] bool empty() const {
-    return std::ranges::all_of(names_,
+    return std::ranges::all_of(subscribers_by_kind_,
                                [](const SubscribersByName& names) { return names.empty(); });
   }
   // Returns how many channels or patterns of this kind have subscribers.
-  [[nodiscard]] std::size_t count(SubscriptionKind kind) const { return names_of(kind).size(); }
+  [[nodiscard]] std::size_t subscribed_name_count(SubscriptionKind kind) const {
+    return subscribers_by_name(kind).size();
+  }
   // Returns how many clients have subscribed to `name`.
-  [[nodiscard]] std::size_t subscribers(SubscriptionKind kind, std::string_view name) const {
-    const auto found = names_of(kind).find(name);
-    return found == names_of(kind).end() ? 0 : found->second.size();
+  [[nodiscard]] std::size_t subscriber_count(SubscriptionKind kind, std::string_view name) const {
+    const auto found = subscribers_by_name(kind).find(name);
+    return found == subscribers_by_name(kind).end() ? 0 : found->second.size();
   }
   // Returns the subscribed names that match `pattern`, or all names if `pattern` is nullopt. The
   // views are valid until a subscription is removed.
-  [[nodiscard]] std::vector<std::string_view> names(SubscriptionKind kind,
-                                                    std::optional<std::string_view> pattern,
-                                                    GlobMatcher& glob) const {
+  [[nodiscard]] std::vector<std::string_view> subscribed_names(
+      SubscriptionKind kind, std::optional<std::string_view> pattern, GlobMatcher& glob) const {
     std::vector<std::string_view> names;
-    for (const auto& [name, clients] : names_of(kind)) {
+    for (const auto& [name, clients] : subscribers_by_name(kind)) {
       if (!pattern || glob.matches(*pattern, name)) names.emplace_back(name);
     }
     return names;
@@ -212,30 +216,31 @@ class Subscriptions {
   using SubscribersByName = std::map<std::string, ClientIds, std::less<>>;
 
   // The estimated memory of one subscription, in addition to its name.
-  static constexpr std::size_t kOverheadBytes = 200;
+  static constexpr std::size_t kSubscriptionOverheadBytes = 200;
 
   // Calls `visit` for the subscribers of one pattern if it matches the channel. Returns the work of
   // matching, copying and delivering the message, in pattern-matching steps.
   template <class Visit>
-  static std::uint64_t try_pattern(const PublishedMessage& message,
-                                   const SubscribersByName::value_type& entry, Visit& visit) {
+  static std::uint64_t visit_if_pattern_matches(const PublishedMessage& message,
+                                                const SubscribersByName::value_type& entry,
+                                                Visit& visit) {
     constexpr std::uint64_t kStepsPerPattern = 8;
     constexpr std::uint64_t kBytesPerStep = 8;
     const auto& [pattern, clients] = entry;
     GlobMatcher glob;
-    if (!glob.matches(pattern, message.channel)) return kStepsPerPattern + glob.steps();
+    if (!glob.matches(pattern, message.channel)) return kStepsPerPattern + glob.steps_used();
     visit(&pattern, clients);
     const std::uint64_t copied_bytes =
         pattern.size() + message.channel.size() + message.text.size();
-    return glob.steps() + copied_bytes / kBytesPerStep + clients.size() * kStepsPerDelivery;
+    return glob.steps_used() + copied_bytes / kBytesPerStep + clients.size() * kStepsPerDelivery;
   }
-  [[nodiscard]] const SubscribersByName& names_of(SubscriptionKind kind) const {
-    return names_[static_cast<std::size_t>(kind)];
+  [[nodiscard]] const SubscribersByName& subscribers_by_name(SubscriptionKind kind) const {
+    return subscribers_by_kind_[static_cast<std::size_t>(kind)];
   }
   // Removes `client` from the subscribers of `name`. `name` may safely point into the map entry,
   // which is erased with its last subscriber.
   void remove_subscriber(std::uint64_t client, SubscriptionKind kind, std::string_view name) {
-    SubscribersByName& names = names_[static_cast<std::size_t>(kind)];
+    SubscribersByName& names = subscribers_by_kind_[static_cast<std::size_t>(kind)];
     const auto found = names.find(name);
     ClientIds& clients = found->second;
     const auto place = std::ranges::find(clients, client);
@@ -244,7 +249,7 @@ class Subscriptions {
     if (clients.empty()) names.erase(found);
   }
 
-  std::array<SubscribersByName, 3> names_;  // indexed by SubscriptionKind
+  std::array<SubscribersByName, 3> subscribers_by_kind_;  // indexed by SubscriptionKind
 };
 
 inline constexpr std::string_view kSwitchMasterChannel = "+switch-master";
@@ -253,16 +258,17 @@ inline constexpr std::string_view kSwitchMasterChannel = "+switch-master";
 // "orders 10.0.0.1 6379 10.0.0.2 6379". A client listens only for its own master name, so there is
 // one message for each name that is configured or that a client has asked for.
 //
-// Bounds: kMaxNames names of up to kMaxNameSizeBytes.
+// Bounds: kMaxMasterNames names of up to kMaxNameSizeBytes.
 class SwitchMasterAnnouncer {
  public:
   // The limits for the Sentinel master names that are remembered.
-  static constexpr std::size_t kMaxNames = 256;
+  static constexpr std::size_t kMaxMasterNames = 256;
   static constexpr std::size_t kMaxNameSizeBytes = 256;
 
   // Adds a master name to announce, unless the name is too long or there are too many names.
-  void add_name(std::string_view name) {
-    if (names_.size() < kMaxNames && name.size() <= kMaxNameSizeBytes) names_.emplace(name);
+  void add_master_name(std::string_view name) {
+    if (master_names_.size() < kMaxMasterNames && name.size() <= kMaxNameSizeBytes)
+      master_names_.emplace(name);
   }
   // Returns the shard for a Sentinel master name. "db3" means the shard of database 3. A name of
   // any other form means the first shard.
@@ -273,24 +279,24 @@ class SwitchMasterAnnouncer {
     return routing.shard_of(database.value_or(0), 0);
   }
   // Returns the node that was last passed to record_new_leader() for `shard`.
-  [[nodiscard]] NodeId leader(GroupId shard) const { return leaders_[shard.value].id; }
+  [[nodiscard]] NodeId last_known_leader(GroupId shard) const { return leaders_[shard.value].id; }
 
   // The +switch-master messages for one change of leader, with plain ports and with TLS ports.
-  struct Texts {
+  struct Announcements {
     std::vector<std::string> plain;
     std::vector<std::string> tls;
   };
   // Records the new leader of `shard` and returns the +switch-master messages to publish. Returns
   // no messages if the shard had no known leader before.
-  [[nodiscard]] Texts record_new_leader(const RoutingTable& routing, GroupId shard,
-                                        const ClusterNode& node) {
+  [[nodiscard]] Announcements record_new_leader(const RoutingTable& routing, GroupId shard,
+                                                const ClusterNode& node) {
     const ClusterNode before = std::exchange(leaders_[shard.value], node);
-    Texts texts;
+    Announcements texts;
     if (before.id == NodeId{}) return texts;
     const auto address = [](const ClusterNode& master, bool by_tls) {
-      return " " + master.host + " " + std::to_string(master.port_for(by_tls));
+      return " " + master.host + " " + std::to_string(master.client_port(by_tls));
     };
-    for (const std::string& name : names_) {
+    for (const std::string& name : master_names_) {
       if (shard_for_master_name(routing, name) != shard) continue;
       texts.plain.push_back(name + address(before, false) + address(node, false));
       texts.tls.push_back(name + address(before, true) + address(node, true));
@@ -299,7 +305,7 @@ class SwitchMasterAnnouncer {
   }
 
  private:
-  std::set<std::string, std::less<>> names_;
+  std::set<std::string, std::less<>> master_names_;
   std::array<ClusterNode, kMaxGroups> leaders_;  // indexed by group id
 };
 

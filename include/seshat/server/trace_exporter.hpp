@@ -40,8 +40,8 @@ namespace seshat {
 
 // Encodes traces as an OTLP ExportTraceServiceRequest in JSON. `trace_id_prefix` makes the trace ids differ
 // from those of other nodes, and of earlier runs of this node.
-[[nodiscard]] std::string otlp_json(std::span<const RequestTrace> traces,
-                                    std::uint64_t trace_id_prefix);
+[[nodiscard]] std::string encode_otlp_json(std::span<const RequestTrace> traces,
+                                           std::uint64_t trace_id_prefix);
 
 class TraceExporter {
  public:
@@ -78,7 +78,8 @@ class TraceExporter {
 
   static void run(State& state);
   // Sends `json` to the collector. Returns an error text, or an empty string on success.
-  [[nodiscard]] static std::string post(const HostPort& collector, const std::string& json);
+  [[nodiscard]] static std::string post_to_collector(const HostPort& collector,
+                                                     const std::string& json);
 
   std::shared_ptr<State> state_;
 };
@@ -99,10 +100,10 @@ inline void append_attribute(std::string& out, std::string_view key, std::string
 }
 
 // Returns the OTLP span id for the trace step at index `step`. The id is unique within its trace.
-inline std::string span_id(std::size_t step) { return hex_16(std::uint64_t{step} + 1); }
+inline std::string span_id(std::size_t step) { return to_padded_hex(std::uint64_t{step} + 1); }
 
 // Returns the index of the parent of step `number`. A parent precedes its children in `steps`.
-inline std::size_t parent_of(const std::vector<TraceStep>& steps, std::size_t number) {
+inline std::size_t parent_step_index(const std::vector<TraceStep>& steps, std::size_t number) {
   std::size_t parent = number;
   while (steps[parent].depth >= steps[number].depth) --parent;
   return parent;
@@ -113,11 +114,12 @@ inline void append_span(std::string& out, const RequestTrace& trace, std::size_t
                         std::uint64_t trace_id_prefix) {
   const TraceStep& step = trace.steps[number];
   const bool is_root = step.depth == 0;
-  const std::uint64_t begin_us = trace.at_us + step.begin_us;
+  const std::uint64_t begin_us = trace.started_at_us + step.begin_us;
   if (!out.empty()) out += ',';
-  out += "{\"traceId\":\"" + hex_16(trace_id_prefix) + hex_16(trace.id) + "\",\"spanId\":\"" +
-         span_id(number) + "\"";
-  if (!is_root) out += ",\"parentSpanId\":\"" + span_id(parent_of(trace.steps, number)) + "\"";
+  out += "{\"traceId\":\"" + to_padded_hex(trace_id_prefix) + to_padded_hex(trace.id) +
+         "\",\"spanId\":\"" + span_id(number) + "\"";
+  if (!is_root)
+    out += ",\"parentSpanId\":\"" + span_id(parent_step_index(trace.steps, number)) + "\"";
   out += ",\"name\":";
   append_quoted(out, step.name);
   out += is_root ? ",\"kind\":2" : ",\"kind\":1";  // span kinds SERVER and INTERNAL
@@ -139,7 +141,8 @@ inline void append_span(std::string& out, const RequestTrace& trace, std::size_t
 
 }  // namespace trace_detail
 
-inline std::string otlp_json(std::span<const RequestTrace> traces, std::uint64_t trace_id_prefix) {
+inline std::string encode_otlp_json(std::span<const RequestTrace> traces,
+                                    std::uint64_t trace_id_prefix) {
   std::map<NodeId, std::string> spans;  // JSON spans by node; each node is one OTLP resource
   for (const RequestTrace& trace : traces) {
     for (std::size_t i = 0; i < trace.steps.size(); ++i) {
@@ -198,7 +201,8 @@ inline void TraceExporter::run(State& state) {
     const std::vector<RequestTrace> traces = std::exchange(state.queued_traces, {});
     const std::uint64_t dropped_traces = std::exchange(state.dropped_traces, 0);
     lock.unlock();
-    const std::string problem = post(state.collector, otlp_json(traces, state.trace_id_prefix));
+    const std::string problem =
+        post_to_collector(state.collector, encode_otlp_json(traces, state.trace_id_prefix));
     if (!problem.empty() || dropped_traces != 0) {
       state.logger.warn("traces were lost",
                         {{"traces", dropped_traces + (problem.empty() ? 0 : traces.size())},
@@ -213,7 +217,8 @@ inline void TraceExporter::run(State& state) {
   }
 }
 
-inline std::string TraceExporter::post(const HostPort& collector, const std::string& json) {
+inline std::string TraceExporter::post_to_collector(const HostPort& collector,
+                                                    const std::string& json) {
   asio::ip::tcp::iostream stream;
   stream.expires_after(kTimeout);
   stream.connect(collector.host, std::to_string(collector.port));

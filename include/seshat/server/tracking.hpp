@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/tracking.hpp - which clients cache which keys (CLIENT TRACKING).
 //
-//   GET k                                 remember()   k ──> clients 7, 9
-//   an entry has changed k                forget()     visit([k], [7, 9])
+//   GET k                                 track_key()   k ──> clients 7, 9
+//   an entry has changed k                invalidate_keys()     visit([k], [7, 9])
 //   CLIENT TRACKING ON BCAST PREFIX a:    add_prefix() a: ──> client 8
-//   an entry has changed a:1 and a:2      forget()     visit([a:1, a:2], [8])
+//   an entry has changed a:1 and a:2      invalidate_keys()     visit([a:1, a:2], [8])
 //
 // A key is remembered before it is read, and forgotten when clients are told about a change. A read
 // that is under way may return the value from before or after this change. So the message follows
@@ -53,23 +53,26 @@ struct ClientTracking {
 
   [[nodiscard]] bool is_on() const { return mode != Mode::kOff; }
   // Returns whether the client may cache what its next request reads.
-  [[nodiscard]] bool may_cache() const {
-    return is_on() && (mode != Mode::kOptIn || follows_client_caching) &&
-           (mode != Mode::kOptOut || !follows_client_caching);
+  [[nodiscard]] bool can_cache_next_read() const {
+    return is_on() && (mode != Mode::kOptIn || is_after_caching_command) &&
+           (mode != Mode::kOptOut || !is_after_caching_command);
   }
   // Returns whether the server must remember the keys that the client's next request reads.
-  [[nodiscard]] bool remembers_reads() const { return mode != Mode::kBroadcast && may_cache(); }
+  [[nodiscard]] bool should_track_read_keys() const {
+    return mode != Mode::kBroadcast && can_cache_next_read();
+  }
   // Ends the effect of CLIENT CACHING, which covers the next command or a whole transaction. `name`
   // is the command that has just finished.
   void end_command(std::string_view name, bool in_transaction) {
-    follows_client_caching =
-        follows_client_caching && (in_transaction || name.starts_with("client|"));
+    is_after_caching_command =
+        is_after_caching_command && (in_transaction || name.starts_with("client|"));
   }
 
   Mode mode = Mode::kOff;
-  bool skips_own_writes = false;        // NOLOOP: no invalidations for the client's own writes
-  bool follows_client_caching = false;  // the last request was CLIENT CACHING
-  std::uint64_t redirect = 0;       // id of the client that gets the invalidations; 0: no redirect
+  bool skips_own_writes = false;          // NOLOOP: no invalidations for the client's own writes
+  bool is_after_caching_command = false;  // the last request was CLIENT CACHING
+  std::uint64_t redirect_client_id =
+      0;                            // id of the client that gets the invalidations; 0: no redirect
   bool is_redirect_broken = false;  // the redirect target has disconnected
   // The key prefixes that the client tracks in BCAST mode.
   std::set<std::string, std::less<>> prefixes;
@@ -77,8 +80,8 @@ struct ClientTracking {
 };
 
 // Returns the redirect id for CLIENT GETREDIR and CLIENT INFO, or -1 if tracking is off.
-[[nodiscard]] inline std::int64_t redirect_of(const ClientTracking& tracking) {
-  return tracking.is_on() ? static_cast<std::int64_t>(tracking.redirect) : -1;
+[[nodiscard]] inline std::int64_t reported_redirect_id(const ClientTracking& tracking) {
+  return tracking.is_on() ? static_cast<std::int64_t>(tracking.redirect_client_id) : -1;
 }
 
 // Keys to invalidate, each with the index of the log entry that changed it.
@@ -96,10 +99,11 @@ class TrackedKeys {
 
   // ---- Clients
   // Updates the tables after a client has changed its tracking options from `before` to `now`.
-  void changed(std::uint64_t client, const ClientTracking& before, const ClientTracking& now);
+  void update_client_options(std::uint64_t client, const ClientTracking& before,
+                             const ClientTracking& now);
   // Turns tracking off for a client. Call this function before destroying any client.
-  void stop(std::uint64_t client, ClientTracking& tracking) {
-    changed(client, std::exchange(tracking, {}), {});
+  void disable_tracking(std::uint64_t client, ClientTracking& tracking) {
+    update_client_options(client, std::exchange(tracking, {}), {});
   }
   // Returns the ids of the clients that have tracking on.
   [[nodiscard]] const std::set<std::uint64_t>& clients() const { return clients_; }
@@ -111,40 +115,39 @@ class TrackedKeys {
   // ---- Keys
   // Records that `client` may have cached `key`, so that it gets an invalidation when the key
   // changes.
-  void remember(std::uint64_t client, std::string_view key);
+  void track_key(std::uint64_t client, std::string_view key);
   // Invalidates changed keys. Calls visit(StaleKeys, ClientIds) for each changed key that is
   // tracked, and stops tracking it. Also calls `visit` for each matching BCAST prefix. `visit` must
-  // not change this object. If all keys have changed, use forget_all() instead, and flush the
+  // not change this object. If all keys have changed, use untrack_all_keys() instead, and flush the
   // caches of all tracking clients.
   template <class Visit>
-  void forget(const ChangedKeys& changed, Visit visit);
+  void invalidate_keys(const ChangedKeys& changed, Visit visit);
   // Stops tracking all keys, and records that any key may have changed.
-  void forget_all() {
+  void untrack_all_keys() {
     all_keys_changed_at_ = ++change_clock_;
-    keys_.clear();
+    clients_by_key_.clear();
     size_bytes_ = key_client_pair_count_ = 0;
   }
   // Evicts tracked keys until the table fits its memory limit. Calls visit(StaleKeys, ClientIds)
   // for each evicted key.
   template <class Visit>
-  void make_room(Visit visit);
+  void evict_excess_keys(Visit visit);
 
   // ---- Scripts, whose keys are known only after they were read
   // Returns how many batches of changed keys have been processed. The count is a logical clock.
-  [[nodiscard]] std::uint64_t reports() const { return change_clock_; }
+  [[nodiscard]] std::uint64_t change_clock() const { return change_clock_; }
   // Remembers the keys that a script has read; `keys` is nullopt if they are unknown.
-  // `reports_before` is the value of reports() when the script was sent. A key that may have
+  // `reports_before` is the value of change_clock() when the script was sent. A key that may have
   // changed since then is added to `uncacheable_keys` instead.
-  void remember_script_reads(std::uint64_t client,
-                             const std::optional<std::vector<std::string>>& keys,
-                             std::uint64_t reports_before) {
+  void track_script_reads(std::uint64_t client, const std::optional<std::vector<std::string>>& keys,
+                          std::uint64_t reports_before) {
     if (!keys) {
       uncacheable_keys.emplace_back(client, std::nullopt);
       return;
     }
     for (const std::string& key : *keys) {
       if (std::max(all_keys_changed_at_, last_change_of(key)) <= reports_before) {
-        remember(client, key);
+        track_key(client, key);
       } else {
         uncacheable_keys.emplace_back(client, key);
       }
@@ -156,22 +159,22 @@ class TrackedKeys {
 
   // ---- NOLOOP
   // Records that `client` wrote the log entry at `index`.
-  void note_write(GroupId group, Index index, std::uint64_t client) {
+  void record_entry_writer(GroupId group, Index index, std::uint64_t client) {
     writer_by_log_entry_[{group, index}] = client;
   }
   // Returns whether `client` made the write in the log entry `index` of `group`.
-  [[nodiscard]] bool has_written(GroupId group, Index index, std::uint64_t client) const {
+  [[nodiscard]] bool is_entry_writer(GroupId group, Index index, std::uint64_t client) const {
     const auto writer = writer_by_log_entry_.find({group, index});
     return writer != writer_by_log_entry_.end() && writer->second == client;
   }
   // Forgets which clients wrote which log entries. Call it after sending the entries'
   // invalidations.
-  void forget_writers() { writer_by_log_entry_.clear(); }
+  void clear_entry_writers() { writer_by_log_entry_.clear(); }
 
   // Counts for INFO: tracked keys, (key, client) pairs, and BCAST prefixes.
-  [[nodiscard]] std::size_t key_count() const { return keys_.size(); }
-  [[nodiscard]] std::size_t item_count() const { return key_client_pair_count_; }
-  [[nodiscard]] std::size_t prefix_count() const { return prefixes_.size(); }
+  [[nodiscard]] std::size_t key_count() const { return clients_by_key_.size(); }
+  [[nodiscard]] std::size_t key_client_pair_count() const { return key_client_pair_count_; }
+  [[nodiscard]] std::size_t prefix_count() const { return clients_by_prefix_.size(); }
 
  private:
   // Maps each key or prefix to the clients that track it. A hash table is avoided, because clients
@@ -180,44 +183,44 @@ class TrackedKeys {
 
   // The default memory limit for the tracked keys.
   static constexpr std::size_t kMaxBytes = 32 << 20;
-  static constexpr std::size_t kOverheadBytes = 120;  // estimated memory overhead per key
+  static constexpr std::size_t kKeyOverheadBytes = 120;  // estimated memory overhead per key
 
-  // Returns the logical time (see reports()) of the last change to any key in `key`'s hash bucket.
+  // Returns the logical time (see change_clock()) of the last change to any key in `key`'s hash bucket.
   [[nodiscard]] std::uint64_t& last_change_of(std::string_view key) {
     constexpr std::size_t kHashBuckets = 16'384;
     last_change_by_key_hash_.resize(kHashBuckets);
     return last_change_by_key_hash_[fnv1a(key) % kHashBuckets];
   }
   void add_prefix(std::uint64_t client, std::string_view prefix) {
-    auto known = prefixes_.find(prefix);
-    if (known == prefixes_.end()) {
-      known = prefixes_.emplace(std::string(prefix), ClientIds{}).first;
+    auto known = clients_by_prefix_.find(prefix);
+    if (known == clients_by_prefix_.end()) {
+      known = clients_by_prefix_.emplace(std::string(prefix), ClientIds{}).first;
       ++prefix_count_by_length_[prefix.size()];
     }
     known->second.push_back(client);
   }
   void remove_prefix(std::uint64_t client, std::string_view prefix) {
-    const auto known = prefixes_.find(prefix);
-    if (known == prefixes_.end()) return;
+    const auto known = clients_by_prefix_.find(prefix);
+    if (known == clients_by_prefix_.end()) return;
     std::erase(known->second, client);
     if (!known->second.empty()) return;
     const auto size = prefix_count_by_length_.find(known->first.size());
     if (--size->second == 0) prefix_count_by_length_.erase(size);
-    prefixes_.erase(known);
+    clients_by_prefix_.erase(known);
   }
   // Calls `visit` to invalidate `key` for its clients, and stops tracking it. Returns the next key.
   template <class Visit>
-  ClientsByName::iterator forget_key(ClientsByName::iterator key, Index index, Visit& visit);
+  ClientsByName::iterator invalidate_key(ClientsByName::iterator key, Index index, Visit& visit);
   template <class Visit>
   void visit_prefixes(const ChangedKeys& changed, Visit& visit) const;
 
   const std::size_t max_bytes_;
   std::set<std::uint64_t> clients_;
-  ClientsByName keys_;  // for each tracked key, the sorted ids of its clients
+  ClientsByName clients_by_key_;  // for each tracked key, the sorted ids of its clients
   std::size_t size_bytes_ = 0;
   std::size_t key_client_pair_count_ = 0;
-  std::string next_key_to_evict_;  // the key at which make_room() continues
-  ClientsByName prefixes_;
+  std::string next_key_to_evict_;  // the key at which evict_excess_keys() continues
+  ClientsByName clients_by_prefix_;
   std::map<std::size_t, std::size_t> prefix_count_by_length_;  // number of prefixes of each length
   // The id of the client that wrote each log entry, for the NOLOOP option of CLIENT TRACKING.
   std::map<std::pair<GroupId, Index>, std::uint64_t> writer_by_log_entry_;
@@ -266,8 +269,8 @@ inline constexpr std::string_view kInvalidationChannel = "__redis__:invalidate";
 
 // ---- Clients ------------------------------------------------------------------------------------
 
-inline void TrackedKeys::changed(std::uint64_t client, const ClientTracking& before,
-                                 const ClientTracking& now) {
+inline void TrackedKeys::update_client_options(std::uint64_t client, const ClientTracking& before,
+                                               const ClientTracking& now) {
   now.is_on() ? (void)clients_.insert(client) : (void)clients_.erase(client);
   for (const std::string& prefix : before.prefixes) {
     if (!now.prefixes.contains(prefix)) remove_prefix(client, prefix);
@@ -279,11 +282,11 @@ inline void TrackedKeys::changed(std::uint64_t client, const ClientTracking& bef
 
 // ---- Remembering --------------------------------------------------------------------------------
 
-inline void TrackedKeys::remember(std::uint64_t client, std::string_view key) {
-  auto known = keys_.find(key);
-  if (known == keys_.end()) {
-    known = keys_.emplace(std::string(key), ClientIds{}).first;
-    size_bytes_ += key.size() + kOverheadBytes;
+inline void TrackedKeys::track_key(std::uint64_t client, std::string_view key) {
+  auto known = clients_by_key_.find(key);
+  if (known == clients_by_key_.end()) {
+    known = clients_by_key_.emplace(std::string(key), ClientIds{}).first;
+    size_bytes_ += key.size() + kKeyOverheadBytes;
   }
   ClientIds& clients = known->second;
   const auto place = std::ranges::lower_bound(clients, client);
@@ -296,34 +299,34 @@ inline void TrackedKeys::remember(std::uint64_t client, std::string_view key) {
 // ---- Forgetting ---------------------------------------------------------------------------------
 
 template <class Visit>
-TrackedKeys::ClientsByName::iterator TrackedKeys::forget_key(ClientsByName::iterator key,
-                                                             Index index, Visit& visit) {
+TrackedKeys::ClientsByName::iterator TrackedKeys::invalidate_key(ClientsByName::iterator key,
+                                                                 Index index, Visit& visit) {
   const StaleKeys stale{{{key->first, index}}};
   visit(stale, std::as_const(key->second));
-  size_bytes_ -= key->first.size() + kOverheadBytes + key->second.size() * sizeof(std::uint64_t);
+  size_bytes_ -= key->first.size() + kKeyOverheadBytes + key->second.size() * sizeof(std::uint64_t);
   key_client_pair_count_ -= key->second.size();
-  return keys_.erase(key);
+  return clients_by_key_.erase(key);
 }
 
 template <class Visit>
-void TrackedKeys::forget(const ChangedKeys& changed, Visit visit) {
+void TrackedKeys::invalidate_keys(const ChangedKeys& changed, Visit visit) {
   ++change_clock_;
   for (const auto& [key, index] : changed.keys()) last_change_of(key) = change_clock_;
-  if (!keys_.empty()) {
+  if (!clients_by_key_.empty()) {
     for (const auto& [key, index] : changed.keys()) {
-      const auto known = keys_.find(key);
-      if (known != keys_.end()) (void)forget_key(known, index, visit);
+      const auto known = clients_by_key_.find(key);
+      if (known != clients_by_key_.end()) (void)invalidate_key(known, index, visit);
     }
   }
-  if (!prefixes_.empty()) visit_prefixes(changed, visit);
+  if (!clients_by_prefix_.empty()) visit_prefixes(changed, visit);
 }
 
 // Calls `visit` for each prefix that matches changed keys. Looks up either each prefix among the
 // keys, or each key among the prefixes, whichever takes fewer lookups.
 template <class Visit>
 void TrackedKeys::visit_prefixes(const ChangedKeys& changed, Visit& visit) const {
-  if (prefixes_.size() <= changed.keys().size() * prefix_count_by_length_.size()) {
-    for (const auto& [prefix, clients] : prefixes_) {
+  if (clients_by_prefix_.size() <= changed.keys().size() * prefix_count_by_length_.size()) {
+    for (const auto& [prefix, clients] : clients_by_prefix_) {
       StaleKeys found{{}, true};
       auto key = changed.keys().lower_bound(prefix);
       for (; key != changed.keys().end() && key->first.starts_with(prefix); ++key) {
@@ -337,8 +340,8 @@ void TrackedKeys::visit_prefixes(const ChangedKeys& changed, Visit& visit) const
   for (const auto& [key, index] : changed.keys()) {
     for (const auto& [size, count] : prefix_count_by_length_) {
       if (size > key.size()) break;
-      const auto found = prefixes_.find(std::string_view(key).substr(0, size));
-      if (found != prefixes_.end()) stale[&*found].keys.emplace_back(key, index);
+      const auto found = clients_by_prefix_.find(std::string_view(key).substr(0, size));
+      if (found != clients_by_prefix_.end()) stale[&*found].keys.emplace_back(key, index);
     }
   }
   for (auto& [prefix, keys] : stale) {
@@ -349,12 +352,12 @@ void TrackedKeys::visit_prefixes(const ChangedKeys& changed, Visit& visit) const
 
 // Evicts keys round-robin in alphabetical order, so that all keys are kept about equally long.
 template <class Visit>
-void TrackedKeys::make_room(Visit visit) {
+void TrackedKeys::evict_excess_keys(Visit visit) {
   while (size_bytes_ > max_bytes_) {
-    auto next = keys_.lower_bound(next_key_to_evict_);
-    if (next == keys_.end()) next = keys_.begin();
-    next = forget_key(next, {}, visit);
-    next_key_to_evict_ = next == keys_.end() ? std::string() : next->first;
+    auto next = clients_by_key_.lower_bound(next_key_to_evict_);
+    if (next == clients_by_key_.end()) next = clients_by_key_.begin();
+    next = invalidate_key(next, {}, visit);
+    next_key_to_evict_ = next == clients_by_key_.end() ? std::string() : next->first;
   }
 }
 

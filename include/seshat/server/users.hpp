@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/users.hpp - the users that clients of this node can log in as.
 //
-//   ACL SETUSER ──> every node: UserChanges (kv/users.hpp) ──> Users::apply() ────────┐
+//   ACL SETUSER ──> every node: UserChangeQueue (kv/users.hpp) ──> Users::apply_cluster_changes() ────────┐
 //   client.acl_file of this node ──> read_acl_file() ──> Users::set_acl_file_users() ─┴─> find()
 //
 // Users of client.acl_file exist on this node alone. They take precedence over users of the cluster
@@ -58,13 +58,13 @@ class Users {
   Users() { ensure_default_user(); }
 
   // Applies changes to the users of the cluster. `commands` is this node's full command table.
-  void apply(ChangedUsers changed, CommandTable commands) {
-    std::erase_if(accounts_, [&](const auto& account) {
+  void apply_cluster_changes(ChangedUsers changed, CommandTable commands) {
+    std::erase_if(cluster_accounts_, [&](const auto& account) {
       return changed.deleted.contains(account.first) ||
              (changed.is_full_list && !changed.users.contains(account.first));
     });
     for (auto& [name, user] : changed.users) {
-      if (user) set_account(accounts_, name, *std::move(user), commands);
+      if (user) set_account(cluster_accounts_, name, *std::move(user), commands);
     }
     ensure_default_user();
   }
@@ -75,22 +75,24 @@ class Users {
     for (const auto& [name, user] : users) set_account(acl_file_accounts_, name, user, commands);
   }
 
-  // Restricts access while a new node waits for the users of its cluster. Until end_waiting(),
+  // Restricts access while a new node waits for the users of its cluster. Until mark_cluster_users_loaded(),
   // find() hides those users, and the default user may only query the node's state.
-  void begin_waiting(CommandTable commands) {
-    constexpr std::string_view kRules =
+  void restrict_until_loaded(CommandTable commands) {
+    constexpr std::string_view kRestrictedAclRules =
         "+acl|whoami +client|getname +client|id +client|info +client|reply +client|setinfo "
         "+client|setname +cluster -cluster|countkeysinslot -cluster|getkeysinslot +command +echo "
         "+info +lastsave +ping +readonly +readwrite +role +select +sentinel +seshat.members "
         "+seshat.status +time";
-    restricted_default_account_ =
-        Account{acl::default_user(),
-                std::make_shared<const Permissions>(*Permissions::from_text(kRules, commands))};
+    restricted_default_account_ = Account{
+        acl::default_user(), std::make_shared<const Permissions>(
+                                 *Permissions::from_rules_text(kRestrictedAclRules, commands))};
   }
   // Lifts the access restriction that applies while a new node waits for the cluster's ACL users.
-  void end_waiting() { restricted_default_account_.reset(); }
+  void mark_cluster_users_loaded() { restricted_default_account_.reset(); }
   // Returns whether access is restricted because this new node still waits for its cluster's users.
-  [[nodiscard]] bool is_waiting() const { return restricted_default_account_.has_value(); }
+  [[nodiscard]] bool is_awaiting_cluster_users() const {
+    return restricted_default_account_.has_value();
+  }
 
   // Returns the account of a user, or null if there is none. The default user always exists.
   [[nodiscard]] const Account* find(std::string_view name) const {
@@ -98,8 +100,8 @@ class Users {
     if (own != acl_file_accounts_.end()) return &own->second;
     if (restricted_default_account_)
       return name == acl::kDefaultUser ? &*restricted_default_account_ : nullptr;
-    const auto found = accounts_.find(name);
-    return found == accounts_.end() ? nullptr : &found->second;
+    const auto found = cluster_accounts_.find(name);
+    return found == cluster_accounts_.end() ? nullptr : &found->second;
   }
   [[nodiscard]] const Account& default_account() const { return *find(acl::kDefaultUser); }
   // Returns whether the user is defined in client.acl_file.
@@ -109,18 +111,18 @@ class Users {
   // Returns the names of all users, sorted.
   [[nodiscard]] std::vector<std::string> names() const {
     std::vector<std::string> names;
-    for (const auto& [name, account] : accounts_) {
+    for (const auto& [name, account] : cluster_accounts_) {
       if (find(name) != nullptr) names.push_back(name);
     }
     for (const auto& [name, account] : acl_file_accounts_) {
-      if (!accounts_.contains(name)) names.push_back(name);
+      if (!cluster_accounts_.contains(name)) names.push_back(name);
     }
     std::ranges::sort(names);
     return names;
   }
 
  private:
-  [[nodiscard]] static Account account_of(acl::User user, CommandTable commands) {
+  [[nodiscard]] static Account make_account(acl::User user, CommandTable commands) {
     Account account;
     auto permissions = std::make_shared<const Permissions>(user.selectors, commands);
     if (!permissions->allows_everything()) account.permissions = std::move(permissions);
@@ -130,7 +132,7 @@ class Users {
   // Adds a user to `accounts`, or changes it.
   void set_account(Accounts& accounts, const std::string& name, acl::User user,
                    CommandTable commands) {
-    Account account = account_of(std::move(user), commands);
+    Account account = make_account(std::move(user), commands);
     const auto known = accounts.find(name);
     if (known != accounts.end()) {
       account.id = known->second.id;
@@ -140,11 +142,11 @@ class Users {
     accounts.insert_or_assign(name, std::move(account));
   }
   void ensure_default_user() {
-    if (accounts_.contains(acl::kDefaultUser)) return;
-    accounts_.emplace(acl::kDefaultUser, Account{acl::default_user(), nullptr});
+    if (cluster_accounts_.contains(acl::kDefaultUser)) return;
+    cluster_accounts_.emplace(acl::kDefaultUser, Account{acl::default_user(), nullptr});
   }
 
-  Accounts accounts_;           // users of the cluster
+  Accounts cluster_accounts_;   // users of the cluster
   Accounts acl_file_accounts_;  // users of client.acl_file
   // The only account until the cluster's users are loaded: the default user, limited to a few
   // commands such as PING and INFO.
@@ -169,11 +171,11 @@ inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view
   if (!rules) return Error{"the parenthesis of '" + std::string(given[unmatched]) + "' is open"};
   const std::vector<std::string_view> views(rules->begin(), rules->end());
   acl::User user;
-  if (const auto error = acl::change_user(user, views, acl_name_check(commands))) {
+  if (const auto error = acl::apply_user_rules(user, views, make_acl_name_check(commands))) {
     // Hide a rule that contains a password, because the error may be logged.
     const bool is_secret = error->rule.starts_with('>') || error->rule.starts_with('<');
     return Error{"'" + (is_secret ? "(a password)" : error->rule) +
-                 "': " + std::string(error->why)};
+                 "': " + std::string(error->reason)};
   }
   return std::pair(std::string(words[1]), std::move(user));
 }
@@ -199,8 +201,8 @@ inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view
 }
 
 // Reads and parses an ACL file. Errors do not include the path.
-[[nodiscard]] inline Result<AclFileUsers> read_users(const std::string& path,
-                                                     CommandTable commands) {
+[[nodiscard]] inline Result<AclFileUsers> read_users_from_file(const std::string& path,
+                                                               CommandTable commands) {
   errno = 0;
   std::ifstream stream(path, std::ios::binary);
   std::ostringstream text;
@@ -212,7 +214,7 @@ inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view
 
 [[nodiscard]] inline Result<AclFileUsers> read_acl_file(const std::string& path,
                                                         CommandTable commands) {
-  Result<AclFileUsers> users = read_users(path, commands);
+  Result<AclFileUsers> users = read_users_from_file(path, commands);
   if (!users) return Error{"client.acl_file " + path + ": " + users.error().text};
   return users;
 }

@@ -16,43 +16,43 @@
 namespace seshat::sql {
 
 // The metadata of this node's copy of the SQL database, stored next to PostgreSQL's files.
-struct Copy {
+struct LocalCopyMetadata {
   using Message = proto::SqlCopy;
   // The PostgreSQL role of the data directory. The values are stored on disk and must not change.
   enum class Kind : std::uint8_t { kNone = 0, kReplica = 1, kPrimary = 2 };
 
   Kind kind = Kind::kNone;
-  Token database = 0;            // random id of the database
-  Token timeline = 0;            // id of the WAL timeline that a primary has begun or will begin
+  RandomId database = 0;         // random id of the database
+  RandomId timeline = 0;         // id of the WAL timeline that a primary has begun or will begin
   std::uint64_t next_piece = 0;  // first WAL piece (chunk in the Raft log) not yet synced to pg_wal
   std::uint32_t version = kFormatVersion;
 
-  friend bool operator==(const Copy&, const Copy&) = default;
+  friend bool operator==(const LocalCopyMetadata&, const LocalCopyMetadata&) = default;
 };
 
 // What this node's copy of the SQL database can be used for.
 enum class CopyRole : std::uint8_t {
-  kUnknown,  // after a restart, the applied Raft log is still behind PostgreSQL's files
-  kNone,     // the node has no usable database files, and must clone the primary
-  kDeposed,  // a former primary that was replaced; it needs pg_rewind or a clone
+  kUnknown,        // after a restart, the applied Raft log is still behind PostgreSQL's files
+  kNone,           // the node has no usable database files, and must clone the primary
+  kFormerPrimary,  // a former primary that was replaced; it needs pg_rewind or a clone
   kReplica,
   kPrimary,  // PostgreSQL may run as the primary and continue its WAL timeline
 };
 
 // Returns the role that a node's copy of the SQL database can take, given the WAL in the Raft log.
-[[nodiscard]] inline CopyRole role_of(const Copy& copy, const WalLog& log) {
-  if (copy.kind == Copy::Kind::kNone) return CopyRole::kNone;
+[[nodiscard]] inline CopyRole eligible_role(const LocalCopyMetadata& copy, const WalMetadata& log) {
+  if (copy.kind == LocalCopyMetadata::Kind::kNone) return CopyRole::kNone;
   if (log.next < copy.next_piece) return CopyRole::kUnknown;
-  const bool is_primary = copy.kind == Copy::Kind::kPrimary;
+  const bool is_primary = copy.kind == LocalCopyMetadata::Kind::kPrimary;
   const bool is_same_database = copy.database == log.database.token;
-  if (is_primary && !log.has(copy.timeline)) {
+  if (is_primary && !log.has_timeline(copy.timeline)) {
     // This primary's timeline is not in the Raft log yet. The timeline may begin only if no WAL was
     // appended in the meantime. Otherwise another server may have used the same timeline number,
     // and pg_rewind could not tell the two timelines apart.
     const bool may_begin = log.next == copy.next_piece && (is_same_database || !log.is_established);
     return may_begin ? CopyRole::kPrimary : CopyRole::kNone;
   }
-  if (is_primary && copy.timeline != log.current().token) return CopyRole::kDeposed;
+  if (is_primary && copy.timeline != log.current_timeline().token) return CopyRole::kFormerPrimary;
   if (!is_same_database || copy.next_piece < log.first) return CopyRole::kNone;
   return is_primary ? CopyRole::kPrimary : CopyRole::kReplica;
 }

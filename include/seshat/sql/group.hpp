@@ -25,49 +25,49 @@ using raft::NodeId;
 using raft::Term;
 
 // A snapshot of the SQL group's state, as this node knows it.
-struct View {
+struct GroupView {
   NodeId self;
   NodeId leader;  // 0: unknown
   Term term;
   // Whether this node is the leader and has applied all entries of earlier leaders.
-  bool leads = false;
+  bool is_ready_leader = false;
   std::vector<NodeId> members;  // all members of the cluster
   std::vector<NodeId> voters;
-  bool disk_low = false;
+  bool is_disk_low = false;
   bool is_stopping = false;
-  std::optional<NodeId> transfer_to;  // target of a requested leadership transfer; 0: any node
+  std::optional<NodeId> transfer_target;  // target of a requested leadership transfer; 0: any node
   // The metadata of PostgreSQL's replicated WAL.
-  WalLog log;
+  WalMetadata log;
   bool may_create_database =
       false;  // whether this node, as leader, may create the initial SQL database
   std::optional<std::uint64_t>
-      history;  // random id of the last `seshat recover`; 0: none; nullopt: not known yet
+      recovery_id;  // random id of the last `seshat recover`; 0: none; nullopt: not known yet
 
   // Returns a name for the database's history, which changes with each restore or recovery. WAL
   // positions and transaction ids are unique only within one history.
   [[nodiscard]] std::string history_name() const {
     return std::to_string(log.database.token) +
-           (history.value_or(0) == 0 ? "" : "-" + std::to_string(*history));
+           (recovery_id.value_or(0) == 0 ? "" : "-" + std::to_string(*recovery_id));
   }
 
-  friend bool operator==(const View&, const View&) = default;
+  friend bool operator==(const GroupView&, const GroupView&) = default;
 };
 
 // The interface through which the threads that manage PostgreSQL use the Raft group for SQL.
 class Group {
  public:
   // Receives the group's events on threads of the node, one call at a time. Its functions must not
-  // block or call listen().
+  // block or call set_listener().
   class Listener {
    public:
     // Called when view() has changed. The leader omits the call if only new WAL was appended.
-    virtual void view_changed() = 0;
-    virtual void received(NodeId from, const EncodedMessage& message) = 0;
+    virtual void on_view_changed() = 0;
+    virtual void on_message(NodeId from, const EncodedMessage& message) = 0;
     // Offers a message on a fast path that bypasses the event loop. The sender is not checked yet,
     // and the message may overtake earlier ones. Returns false if the message must also be passed
-    // to received().
+    // to on_message().
     [[nodiscard]] virtual bool try_receive_early(NodeId from, const EncodedMessage& message) = 0;
-    virtual void disconnected(NodeId node) = 0;
+    virtual void on_peer_disconnected(NodeId node) = 0;
 
    protected:
     ~Listener() = default;
@@ -75,8 +75,8 @@ class Group {
   using Done = std::function<void(bool)>;
 
   // Sets the listener; null removes it. After this returns, the previous listener is not called.
-  virtual void listen(Listener* listener) = 0;
-  [[nodiscard]] virtual View view() const = 0;
+  virtual void set_listener(Listener* listener) = 0;
+  [[nodiscard]] virtual GroupView view() const = 0;
 
   // Proposes an encoded Entry if this node leads in `term`. `done` gets true if the entry was
   // committed and took effect, and false if it did not or the outcome is unknown. Callbacks may run
@@ -85,20 +85,20 @@ class Group {
   // Calls `done` once all currently committed entries are stored on a majority of the voters. Only
   // voters with a copy of the SQL database count towards that majority. `done` is dropped when
   // `term` ends, and a later call may replace it.
-  virtual void await_copies(Term term, std::function<void()> done) = 0;
-  // Tells await_copies() which other nodes have a copy of the SQL database.
+  virtual void await_replica_majority(Term term, std::function<void()> done) = 0;
+  // Tells await_replica_majority() which other nodes have a copy of the SQL database.
   virtual void set_replicas(Term term, std::vector<NodeId> replicas) = 0;
   // Reads a batch of pieces (chunks of PostgreSQL's WAL) from the Raft log, starting at number
   // `first`. The batch is empty if the log lacks that piece. Blocks on the disk.
-  [[nodiscard]] virtual Result<std::vector<Piece>> read(std::uint64_t first) = 0;
+  [[nodiscard]] virtual Result<std::vector<WalPiece>> read_wal(std::uint64_t first) = 0;
 
   // Returns whether this node leads in `term` and holds a lease. The lease guarantees that no other
   // node can become leader before this call returns.
   [[nodiscard]] virtual bool has_lease(Term term) = 0;
   // Confirms that this node leads in `term`, by its lease or by asking a majority. `done` gets true
   // if no other node had taken over before this call.
-  virtual void confirm(Term term, Done done) = 0;
-  // Requests a leadership transfer by setting View::transfer_to for a few seconds, so that the
+  virtual void confirm_leadership(Term term, Done done) = 0;
+  // Requests a leadership transfer by setting View::transfer_target for a few seconds, so that the
   // Keeper can stop PostgreSQL first. nullopt cancels the request.
   virtual void request_transfer(std::optional<NodeId> to) = 0;
   // Sets the nodes that are ready to become the primary. `seshat transfer-leader` waits until its

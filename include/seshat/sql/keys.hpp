@@ -20,26 +20,26 @@
 namespace seshat::sql {
 
 // A Redis command issued from SQL, and the Redis database in which it runs.
-struct KeyCommand {
+struct RedisCommand {
   std::uint32_t database = 0;
   // The command's name and arguments.
   std::vector<std::string> words;
 };
 
 // The interface through which SQL queries and seshat.at_commit() access the Redis keys.
-class Keys {
+class RedisBridge {
  public:
   // A row of the table seshat.outbox.
-  struct Row {
+  struct OutboxRow {
     std::uint64_t id = 0;
-    KeyCommand command;
+    RedisCommand command;
   };
   // A batch of outbox rows (queued Redis commands) for one shard, sorted by id. See kv/outbox.hpp.
-  struct Batch {
+  struct OutboxBatch {
     raft::GroupId shard;
     std::string source;        // identifies the outbox table that holds the rows
     std::uint64_t number = 0;  // sequence number of the batch
-    std::vector<Row> rows;
+    std::vector<OutboxRow> rows;
   };
   struct BatchResult {
     enum class Status : std::uint8_t { kDone, kTryAgain, kTooLarge };
@@ -48,23 +48,25 @@ class Keys {
   };
   // Whether Redis clients are subject to access control. kOpen means that a local client needs no
   // password and no certificate, and may do everything.
-  enum class Access : std::uint8_t { kUnknown, kOpen, kRestricted };
+  enum class AccessMode : std::uint8_t { kUnknown, kOpen, kRestricted };
 
   // Runs a Redis command that accesses keys. `done` gets the reply in RESP2.
-  virtual void run(KeyCommand command, bool may_write, std::function<void(std::string)> done) = 0;
+  virtual void run_command(RedisCommand command, bool may_write,
+                           std::function<void(std::string)> done) = 0;
   // Validates a Redis command that an SQL transaction wants to run at commit. Returns the id of the
   // command's outbox queue, or an error. The id is the shard that owned the command's keys when the
   // cluster was created.
-  [[nodiscard]] virtual Result<raft::GroupId> check(const KeyCommand& command) const = 0;
+  [[nodiscard]] virtual Result<raft::GroupId> validate_outbox_command(
+      const RedisCommand& command) const = 0;
   // Returns whether `command` is a script and some node can't run scripts now.
-  [[nodiscard]] virtual bool lacks_lua_for(const KeyCommand& command) const = 0;
+  [[nodiscard]] virtual bool lacks_lua_for(const RedisCommand& command) const = 0;
   // Executes the Redis commands in `batch`, skipping those that were already executed.
-  virtual void execute(Batch batch, std::function<void(BatchResult)> done) = 0;
+  virtual void execute_batch(OutboxBatch batch, std::function<void(BatchResult)> done) = 0;
   // Returns whether Redis clients are subject to access control.
-  [[nodiscard]] virtual Access access() const = 0;
+  [[nodiscard]] virtual AccessMode access_mode() const = 0;
 
  protected:
-  ~Keys() = default;
+  ~RedisBridge() = default;
 };
 
 }  // namespace seshat::sql

@@ -12,17 +12,17 @@ namespace seshat::sql {
 
 // The state and counters of this node's SQL service, for monitoring.
 struct Metrics {
-  std::string not_serving;  // why SQL clients can't reach a primary; empty if they can
+  std::string not_serving_reason;  // why SQL clients can't reach a primary; empty if they can
   bool is_primary = false;
-  std::uint64_t primary = 0;         // node id of the primary; 0: there is none
-  std::string not_current_reason;    // why a rolling restart must wait for this node, or empty
-  bool are_commits_blocked = false;  // true while no majority has a copy of the SQL database
+  std::uint64_t primary_node_id = 0;   // node id of the primary; 0: there is none
+  std::string restart_blocked_reason;  // why a rolling restart must wait for this node, or empty
+  bool are_commits_blocked = false;    // true while no majority has a copy of the SQL database
   bool is_archiving_failing = false;
   std::uint64_t archive_lag_secs = 0;
   // The number of gaps that this node has left in its WAL archive.
   std::uint64_t archive_gaps = 0;
-  bool has_copy = false;     // whether this node has a copy of the SQL database
-  std::uint64_t copies = 0;  // nodes known to have a copy of the database
+  bool has_copy = false;              // whether this node has a copy of the SQL database
+  std::uint64_t nodes_with_copy = 0;  // nodes known to have a copy of the database
   std::uint64_t wal_end_bytes = 0;
   // The size of the WAL that is retained because some node still needs it.
   std::uint64_t kept_wal_bytes = 0;

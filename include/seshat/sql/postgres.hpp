@@ -24,17 +24,17 @@ namespace seshat::sql {
 class Postgres {
  public:
   // The lifecycle state of the PostgreSQL server.
-  enum class Activity : std::uint8_t {
+  enum class LifecycleState : std::uint8_t {
     kStopped,
-    kCopying,   // make_copy() is in progress
+    kCopying,   // begin_database_copy() is in progress
     kStarting,  // start() or promote() is in progress
     kReplica,
     kPrimary,
-    kShuttingDown,  // shut_down() is in progress
+    kShuttingDown,  // shut_down_cleanly() is in progress
     kStopping,
   };
   enum class CopyMethod : std::uint8_t { kCreate, kClone, kRewind };
-  // How make_copy() obtains a new PostgreSQL data directory.
+  // How begin_database_copy() obtains a new PostgreSQL data directory.
   struct CopyPlan {
     CopyMethod method = CopyMethod::kCreate;
     Timeline timeline = {};       // the WAL timeline that the source server must be on
@@ -48,16 +48,16 @@ class Postgres {
   };
   // The state of the PostgreSQL server, as poll() reports it.
   struct Status {
-    Activity activity = Activity::kStopped;
-    // Why the server or make_copy() has failed. poll() reports it once, with Activity::kStopped.
+    LifecycleState lifecycle_state = LifecycleState::kStopped;
+    // Why the server or begin_database_copy() has failed. poll() reports it once, with Activity::kStopped.
     std::optional<Error> failure = {};
-    // Set once, with Activity::kStopped, when make_copy() has finished and synced the new data
+    // Set once, with Activity::kStopped, when begin_database_copy() has finished and synced the new data
     // directory. The directory has the WAL at least up to this position. Every change in a cloned
     // or rewound directory is also in the Raft log.
     std::optional<Lsn> copied_to_lsn = {};
   };
   // The progress of a standby's WAL replay.
-  struct Replay {
+  struct ReplayProgress {
     Lsn position = 0;
     bool is_waiting = false;   // the server is waiting for more WAL
     bool is_complete = false;  // every complete WAL record in the log has been replayed
@@ -65,65 +65,66 @@ class Postgres {
   // The timeline and the WAL positions of a primary.
   struct PrimaryWalState {
     std::uint32_t timeline = 0;
-    std::uint32_t parent = 0;  // the timeline from which `timeline` has branched
-    Lsn fork = 0;              // WAL position of the branch
-    std::string history = {};  // contents of the timeline history file
-    Lsn checkpoint = 0;        // WAL position at which crash recovery would begin
-    Lsn flushed = 0;           // end of the WAL on disk
+    std::uint32_t parent_timeline = 0;  // the timeline from which `timeline` has branched
+    Lsn fork_lsn = 0;                   // WAL position of the branch
+    std::string timeline_history = {};  // contents of the timeline history file
+    Lsn redo_lsn = 0;                   // WAL position at which crash recovery would begin
+    Lsn flushed_lsn = 0;                // end of the WAL on disk
   };
 
   virtual ~Postgres() = default;
 
   // Returns the version and platform of the local PostgreSQL that would run `database`, or an error
   // if this node can't run it.
-  [[nodiscard]] virtual Result<Database> check(const Database& database) = 0;
+  [[nodiscard]] virtual Result<DatabaseIdentity> check_compatibility(
+      const DatabaseIdentity& database) = 0;
   // Checks on the PostgreSQL server and its background work, and returns the current status.
   [[nodiscard]] virtual Status poll() = 0;
   // Returns why the server has failed since its last start.
-  [[nodiscard]] virtual FailureCause cause() = 0;
+  [[nodiscard]] virtual FailureCause failure_cause() = 0;
   // Returns whether free disk space is low for the system user that runs PostgreSQL.
   [[nodiscard]] virtual bool is_disk_low() = 0;
 
   // ---- files
   // Returns the stored metadata of the data directory.
-  [[nodiscard]] virtual Copy load() = 0;
+  [[nodiscard]] virtual LocalCopyMetadata load_copy_metadata() = 0;
   // Syncs the WAL files, and then stores `copy` as the metadata of the data directory.
-  [[nodiscard]] virtual Result<void> save(const Copy& copy) = 0;
+  [[nodiscard]] virtual Result<void> save_copy_metadata(const LocalCopyMetadata& copy) = 0;
   // Writes a chunk of WAL to the WAL files. Writing the same chunk again is harmless.
-  [[nodiscard]] virtual Result<void> write(const Piece& piece) = 0;
+  [[nodiscard]] virtual Result<void> write_wal(const WalPiece& piece) = 0;
   // Returns whether the stopped server is still a standby, because no promotion has taken effect.
   [[nodiscard]] virtual bool is_still_replica() = 0;
 
   // ---- while the server is stopped
   // Starts to create, clone or rewind the database in a new data directory next to the old one.
-  virtual void make_copy(const CopyPlan& plan) = 0;
-  // Replaces the old data directory with the one from make_copy(), and stores `copy` as its
+  virtual void begin_database_copy(const CopyPlan& plan) = 0;
+  // Replaces the old data directory with the one from begin_database_copy(), and stores `copy` as its
   // metadata. After a crash, the files and the metadata are both old or both new.
-  [[nodiscard]] virtual Result<void> install_copy(const Copy& copy) = 0;
+  [[nodiscard]] virtual Result<void> install_copy(const LocalCopyMetadata& copy) = 0;
   // Turns a primary into a standby, if it has shut down cleanly and `log` has all its WAL.
-  virtual void demote(const WalLog& log) = 0;
+  virtual void demote(const WalMetadata& log) = 0;
   // Starts the PostgreSQL server in the role `as`: primary or replica.
-  virtual void start(Copy::Kind as) = 0;
+  virtual void start(LocalCopyMetadata::Kind as) = 0;
 
   // ---- while the server is a replica
-  [[nodiscard]] virtual Result<Replay> replay(const WalLog& log) = 0;
+  [[nodiscard]] virtual Result<ReplayProgress> replay_progress(const WalMetadata& log) = 0;
   // Terminates all client sessions, because their queries can delay the replay.
-  virtual void end_queries() = 0;
+  virtual void terminate_sessions() = 0;
   virtual void promote() = 0;
 
   // ---- while the server is the primary
   // Returns the primary's timeline and WAL positions.
-  [[nodiscard]] virtual Result<PrimaryWalState> origin() = 0;
+  [[nodiscard]] virtual Result<PrimaryWalState> primary_wal_state() = 0;
   // Streams the primary's WAL to `feed` until the feed breaks.
-  virtual void stream(std::shared_ptr<WalFeed> feed) = 0;
+  virtual void stream_wal(std::shared_ptr<WalFeed> feed) = 0;
   virtual void set_read_only(bool is_read_only) = 0;
   // Starts or polls a checkpoint, which shortens a later shutdown. Returns true once it has ended.
-  [[nodiscard]] virtual bool checkpoint() = 0;
+  [[nodiscard]] virtual bool start_or_poll_checkpoint() = 0;
   // Shuts the primary down cleanly: ends all sessions, streams the remaining WAL, and stops.
-  virtual void shut_down() = 0;
+  virtual void shut_down_cleanly() = 0;
 
-  // Stops the server immediately, or cancels make_copy().
-  virtual void stop() = 0;
+  // Stops the server immediately, or cancels begin_database_copy().
+  virtual void stop_immediately() = 0;
 };
 
 }  // namespace seshat::sql

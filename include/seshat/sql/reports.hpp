@@ -45,21 +45,21 @@ enum class State : std::uint8_t {
 // What a node periodically tells the other nodes about its PostgreSQL server.
 struct Report {
   // The value of `needs_from` or `archives_from` if the node needs no WAL from the Raft log.
-  static constexpr std::uint64_t kNeedsNothing = ~std::uint64_t{0};
+  static constexpr std::uint64_t kNoWalNeeded = ~std::uint64_t{0};
 
   State state = State::kWaiting;
   // What is wrong with SQL on the node; empty if nothing is.
   std::string problem = {};
   // Identifies the database in the node's data directory. It is 0 if the node has no data directory
   // that could become the primary.
-  Token database = 0;
+  RandomId database = 0;
   // The number of the first WAL piece (chunk of WAL in the Raft log) that the node's WAL files may
   // lack.
   std::uint64_t needs_from = 0;
   bool can_lead = false;  // the node could run the primary if it became the Raft leader
   bool disk_low = false;
-  Term primary_in = {};  // the Raft term in which the node runs the primary; 0: none
-  Token timeline = 0;    // the current WAL timeline, as far as the node knows
+  Term primary_in = {};   // the Raft term in which the node runs the primary; 0: none
+  RandomId timeline = 0;  // the current WAL timeline, as far as the node knows
   bool admits_clients = false;
   // The node's Raft term if its PostgreSQL replica is ready to follow any new primary's timeline;
   // otherwise 0.
@@ -87,36 +87,36 @@ struct Report {
 class Reports {
  public:
   // The interval at which a node sends its status report.
-  static constexpr std::uint64_t kIntervalMs = 500;
-  static constexpr std::uint64_t kReportLifetimeMs = 4 * kIntervalMs;
+  static constexpr std::uint64_t kReportIntervalMs = 500;
+  static constexpr std::uint64_t kReportLifetimeMs = 4 * kReportIntervalMs;
 
   void record_report(NodeId from, Report report, std::uint64_t now_ms) {
     latest_reports_[from] = {std::move(report), now_ms + kReportLifetimeMs};
   }
   // Marks the last report of `node` as stale, because the node has disconnected.
-  void disconnected(NodeId node) {
+  void on_node_disconnected(NodeId node) {
     if (const auto found = latest_reports_.find(node); found != latest_reports_.end())
       found->second.fresh_until_ms = 0;
   }
   // Returns the latest report of `node`, or null if there is no recent one.
-  [[nodiscard]] const Report* of(NodeId node, std::uint64_t now_ms) const {
+  [[nodiscard]] const Report* fresh_report_of(NodeId node, std::uint64_t now_ms) const {
     const auto found = latest_reports_.find(node);
     const bool is_fresh = found != latest_reports_.end() && now_ms < found->second.fresh_until_ms;
     return is_fresh ? &found->second.report : nullptr;
   }
   // Returns the leader's report, or null if the leader's server is not the primary yet.
-  [[nodiscard]] const Report* primary_report(const View& view, std::uint64_t now_ms) const {
-    const Report* leader = of(view.leader, now_ms);
+  [[nodiscard]] const Report* primary_report(const GroupView& view, std::uint64_t now_ms) const {
+    const Report* leader = fresh_report_of(view.leader, now_ms);
     return leader != nullptr && leader->primary_in == view.term ? leader : nullptr;
   }
 
   // Returns the other voters whose PostgreSQL replica has all WAL pieces numbered below `first`.
   // A report of an earlier term is ignored, because that replica may have been promoted since.
-  [[nodiscard]] std::vector<NodeId> replicas(const View& view, std::uint64_t first,
-                                             std::uint64_t now_ms) const {
+  [[nodiscard]] std::vector<NodeId> caught_up_replicas(const GroupView& view, std::uint64_t first,
+                                                       std::uint64_t now_ms) const {
     std::vector<NodeId> found = view.voters;
     std::erase_if(found, [&](NodeId voter) {
-      const Report* report = of(voter, now_ms);
+      const Report* report = fresh_report_of(voter, now_ms);
       return voter == view.self || report == nullptr || report->replica_in != view.term ||
              report->database != view.log.database.token || report->needs_from < first;
     });
@@ -124,16 +124,17 @@ class Reports {
   }
   // Returns whether a majority of the voters has a usable copy of the SQL database. It counts the
   // PostgreSQL replicas of the other voters, and adds `extra_copies`.
-  [[nodiscard]] bool has_majority(const View& view, std::size_t extra_copies,
-                                  std::uint64_t now_ms) const {
-    return replicas(view, view.log.first, now_ms).size() + extra_copies >=
+  [[nodiscard]] bool majority_has_copy(const GroupView& view, std::size_t extra_copies,
+                                       std::uint64_t now_ms) const {
+    return caught_up_replicas(view, view.log.first, now_ms).size() + extra_copies >=
            raft::majority_of(view.voters.size());
   }
   // Returns another voter whose report passes `test`, or 0 if there is none.
   template <class Test>
-  [[nodiscard]] NodeId find(const View& view, std::uint64_t now_ms, Test test) const {
+  [[nodiscard]] NodeId find_other_voter(const GroupView& view, std::uint64_t now_ms,
+                                        Test test) const {
     for (const NodeId voter : view.voters) {
-      const Report* report = of(voter, now_ms);
+      const Report* report = fresh_report_of(voter, now_ms);
       if (voter != view.self && report != nullptr && test(*report)) return voter;
     }
     return {};
@@ -141,11 +142,11 @@ class Reports {
 
   // Returns the highest number n such that a majority of the voters has synced all WAL pieces below
   // n to PostgreSQL's files. Returns nullopt if no majority has a copy of the database.
-  [[nodiscard]] std::optional<std::uint64_t> synced_by_majority(const View& view,
-                                                                std::uint64_t now_ms) const {
+  [[nodiscard]] std::optional<std::uint64_t> pieces_synced_by_majority(const GroupView& view,
+                                                                       std::uint64_t now_ms) const {
     std::vector<std::uint64_t> synced;
     for (const NodeId voter : view.voters) {
-      const Report* report = of(voter, now_ms);
+      const Report* report = fresh_report_of(voter, now_ms);
       if (report == nullptr || report->database == 0) continue;
       if (voter != view.self && report->replica_in != view.term) continue;
       if (report->database == view.log.database.token) synced.push_back(report->needs_from);
@@ -159,9 +160,10 @@ class Reports {
   // Returns the number of the first WAL piece that the log must keep. A piece is always kept
   // until a majority has synced it to PostgreSQL's files. For slower members, up to
   // `max_kept_bytes` are kept; a member that lags more must clone the database again.
-  [[nodiscard]] std::uint64_t trim_point(const View& view, std::uint64_t max_kept_bytes,
-                                         std::uint64_t now_ms) const {
-    const WalLog& log = view.log;
+  [[nodiscard]] std::uint64_t first_piece_to_keep(const GroupView& view,
+                                                  std::uint64_t max_kept_bytes,
+                                                  std::uint64_t now_ms) const {
+    const WalMetadata& log = view.log;
     std::uint64_t needed = log.next;
     for (const NodeId member : view.members) {
       const auto found = latest_reports_.find(member);
@@ -169,22 +171,22 @@ class Reports {
       needed =
           report == nullptr ? 0 : std::min({needed, report->needs_from, report->archives_from});
     }
-    if (log.kept_bytes() > max_kept_bytes) {
+    if (log.retained_bytes() > max_kept_bytes) {
       const std::uint64_t piece_bytes =
-          log.kept_bytes() / std::max<std::uint64_t>(log.next - log.first, 1) + 1;
-      needed = std::max(needed, log.first + (log.kept_bytes() - max_kept_bytes) / piece_bytes);
+          log.retained_bytes() / std::max<std::uint64_t>(log.next - log.first, 1) + 1;
+      needed = std::max(needed, log.first + (log.retained_bytes() - max_kept_bytes) / piece_bytes);
     }
-    return std::min(needed, synced_by_majority(view, now_ms).value_or(0));
+    return std::min(needed, pieces_synced_by_majority(view, now_ms).value_or(0));
   }
 
   // Returns the best other voter to take over leadership, or 0 if none can. Voters that are short
   // of disk space rank last, and are excluded if `needs_disk_space` is true.
-  [[nodiscard]] NodeId successor(const View& view, bool needs_disk_space,
-                                 std::uint64_t now_ms) const {
+  [[nodiscard]] NodeId best_next_leader(const GroupView& view, bool needs_disk_space,
+                                        std::uint64_t now_ms) const {
     NodeId best;
     std::tuple<bool, bool, Lsn> best_rank;
     for (const NodeId voter : view.voters) {
-      const Report* report = of(voter, now_ms);
+      const Report* report = fresh_report_of(voter, now_ms);
       if (voter == view.self || report == nullptr || !report->can_lead) continue;
       const std::tuple rank(!report->disk_low, report->is_current, report->position);
       if ((needs_disk_space && report->disk_low) || (best != NodeId{} && rank <= best_rank))
@@ -197,7 +199,7 @@ class Reports {
 
   // Returns whether a majority of the voters has enough free disk space. A node counts as having
   // enough until it reports otherwise.
-  [[nodiscard]] bool majority_has_disk_space(const View& view) const {
+  [[nodiscard]] bool majority_has_disk_space(const GroupView& view) const {
     const auto with_room = std::ranges::count_if(view.voters, [this](NodeId voter) {
       const auto found = latest_reports_.find(voter);
       return found == latest_reports_.end() || !found->second.report.disk_low;

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/wal_feed.hpp - carries the WAL of the primary into the log, and says how far it is safe.
 //
-//   PostgreSQL ── add() ──> Piece ──> Group::propose() ──> await_copies() ──> acknowledge
+//   PostgreSQL ── propose_wal() ──> Piece ──> Group::propose() ──> acknowledge_when_safe() ──> acknowledge
 //
 // For PostgreSQL, this is its synchronous standby: a commit waits for the acknowledgement. After a
 // piece that does not count, the feed is broken, and the keeper makes a new one.
 //
-// Threads: any. One thread at a time calls add().
+// Threads: any. One thread at a time calls propose_wal().
 #ifndef SESHAT_SQL_WAL_FEED_HPP
 #define SESHAT_SQL_WAL_FEED_HPP
 
@@ -33,30 +33,30 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
 
   // Creates a feed that proposes WAL to `group` in `term`. `first` gives the number, timeline and
   // WAL position of the first chunk to propose; it has no bytes.
-  WalFeed(Group& group, Term term, Piece first)
+  WalFeed(Group& group, Term term, WalPiece first)
       : group_(group),
         term_(term),
         next_piece_(std::move(first)),
-        logged_wal_end_(next_piece_.offset) {}
+        committed_wal_end_(next_piece_.offset) {}
 
   // Returns the number, timeline and WAL position at which the feed starts. Call it only before the
-  // first add().
-  [[nodiscard]] const Piece& first() const { return next_piece_; }
+  // first propose_wal().
+  [[nodiscard]] const WalPiece& first_piece() const { return next_piece_; }
   // Sets the callback that is told how far the WAL is safely replicated. The callback must not
-  // block. Call this function before add().
+  // block. Call this function before propose_wal().
   void set_acknowledge_callback(std::function<void(Lsn)> acknowledge) {
     const std::lock_guard lock(mutex_);
-    acknowledge_ = std::move(acknowledge);
-    await_copies();  // acknowledge WAL that is already in the Raft log: commits may wait for it
+    acknowledge_callback_ = std::move(acknowledge);
+    acknowledge_when_safe();  // acknowledge WAL that is already in the Raft log: commits may wait for it
   }
 
   // Proposes the next `bytes` of the WAL to Raft, as one log entry.
-  void add(std::string_view bytes) {
+  void propose_wal(std::string_view bytes) {
     std::unique_lock lock(mutex_);
     Entry entry{next_piece_};
     entry.piece->bytes = bytes;
     next_piece_ = {next_piece_.number + 1, next_piece_.token, next_piece_.timeline,
-                   entry.piece->end()};
+                   entry.piece->end_lsn()};
     const Lsn end = next_piece_.offset;
     lock.unlock();
     group_.propose(term_, encode(entry), [self = shared_from_this(), end](bool counts) {
@@ -65,21 +65,21 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   }
   // Waits up to `time` until more WAL may be added. Returns false on timeout or if the feed is
   // broken.
-  [[nodiscard]] bool await_room(std::chrono::milliseconds time) {
+  [[nodiscard]] bool wait_for_capacity(std::chrono::milliseconds time) {
     std::unique_lock lock(mutex_);
     const auto may_continue = [this] {
-      return is_broken_ || next_piece_.offset - logged_wal_end_ < kMaxUncommittedBytes;
+      return is_broken_ || next_piece_.offset - committed_wal_end_ < kMaxUncommittedBytes;
     };
     return (may_continue() || proposal_done_.wait_for(lock, time, may_continue)) && !is_broken_;
   }
   // Repeats the last acknowledgement to PostgreSQL.
   void repeat_acknowledgement() {
     const std::lock_guard lock(mutex_);
-    if (!is_broken_) acknowledge_(acknowledged_wal_end_);
+    if (!is_broken_) acknowledge_callback_(acknowledged_wal_end_);
   }
 
   // Marks the feed as broken. When this returns, the `acknowledge` callback is no longer called.
-  void break_off() { on_proposal_done(false, 0); }
+  void mark_broken() { on_proposal_done(false, 0); }
   [[nodiscard]] bool is_broken() const {
     const std::lock_guard lock(mutex_);
     return is_broken_;
@@ -93,16 +93,16 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
     is_broken_ = is_broken_ || !counts;
     proposal_done_.notify_all();
     if (is_broken_) return;
-    logged_wal_end_ = end;
-    await_copies();
+    committed_wal_end_ = end;
+    acknowledge_when_safe();
   }
   // Acknowledges the WAL in the Raft log to PostgreSQL, as soon as a majority of the nodes has a
   // copy of the database. Until then the feed keeps proposing WAL, which nodes need to finish
   // cloning the database. Requires that `mutex_` is held.
-  void await_copies() {
-    group_.await_copies(term_, [self = shared_from_this(), end = logged_wal_end_] {
+  void acknowledge_when_safe() {
+    group_.await_replica_majority(term_, [self = shared_from_this(), end = committed_wal_end_] {
       const std::lock_guard lock(self->mutex_);
-      if (!self->is_broken_) self->acknowledge_(self->acknowledged_wal_end_ = end);
+      if (!self->is_broken_) self->acknowledge_callback_(self->acknowledged_wal_end_ = end);
     });
   }
 
@@ -111,12 +111,12 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   mutable std::mutex mutex_;
   std::condition_variable proposal_done_;
   // The number, timeline and WAL position of the next WAL chunk to propose.
-  Piece next_piece_;
+  WalPiece next_piece_;
   // The position up to which the WAL is in the Raft log.
-  Lsn logged_wal_end_;
+  Lsn committed_wal_end_;
   Lsn acknowledged_wal_end_ = 0;
   bool is_broken_ = false;
-  std::function<void(Lsn)> acknowledge_;
+  std::function<void(Lsn)> acknowledge_callback_;
 };
 
 }  // namespace seshat::sql

@@ -35,23 +35,23 @@ namespace seshat::sql {
 // A position in the WAL, in bytes: PostgreSQL's log sequence number.
 using Lsn = std::uint64_t;
 // A random number other than 0 that identifies a database or a timeline.
-using Token = std::uint64_t;
+using RandomId = std::uint64_t;
 
 inline constexpr std::uint32_t kFormatVersion = 1;
-inline constexpr Lsn kSegmentBytes = 16 << 20;  // size of one WAL file
+inline constexpr Lsn kWalSegmentBytes = 16 << 20;  // size of one WAL file
 
 // The identity of a PostgreSQL database cluster, as initdb or a restore has created it.
-struct Database {
-  Token token = 0;            // random id of the database; 0: there is no database yet
+struct DatabaseIdentity {
+  RandomId token = 0;         // random id of the database; 0: there is no database yet
   std::uint32_t major = 0;    // major version of PostgreSQL
   std::string platform = {};  // the processor architecture
 
-  friend bool operator==(const Database&, const Database&) = default;
+  friend bool operator==(const DatabaseIdentity&, const DatabaseIdentity&) = default;
 };
 
 // A PostgreSQL timeline: the WAL that one primary has written since its promotion.
 struct Timeline {
-  Token token = 0;
+  RandomId token = 0;
   // PostgreSQL's timeline id. Unlike the random `token`, it may be the same for two timelines.
   std::uint32_t number = 0;
   Lsn begins_at = 0;  // the WAL position at which the timeline begins
@@ -61,41 +61,41 @@ struct Timeline {
 
 // Describes a new WAL timeline. Only the timeline's first Piece carries this record.
 struct TimelineStart {
-  Database database;
+  DatabaseIdentity database;
   std::uint32_t parent = 0;  // number of the parent timeline; 0: the database is new
   std::string history = {};  // contents of PostgreSQL's timeline history file
 };
 
 // A chunk of PostgreSQL's WAL, which one Raft log entry carries.
-struct Piece {
+struct WalPiece {
   std::uint64_t number = 0;  // sequence number of the piece
-  Token token = 0;           // random id of the piece's timeline
+  RandomId token = 0;        // random id of the piece's timeline
   std::uint32_t timeline = 0;
   // The WAL position at which `bytes` begins.
   Lsn offset = 0;
   std::string bytes = {};
   std::optional<TimelineStart> beginning = {};  // set only in the first piece of a timeline
 
-  [[nodiscard]] Lsn end() const { return offset + bytes.size(); }
+  [[nodiscard]] Lsn end_lsn() const { return offset + bytes.size(); }
 };
 
 // An entry of the SQL group's Raft log. One of `piece`, `trim_before` and `establishes` is set.
 struct Entry {
   using Message = proto::SqlEntry;
-  std::optional<Piece> piece = {};
+  std::optional<WalPiece> piece = {};
   std::uint64_t trim_before = 0;  // deletes the WAL pieces with a lower number than this
   // The id of a database that a majority of the nodes now has a copy of; 0: none.
-  Token establishes = 0;
+  RandomId establishes = 0;
   std::uint32_t version = kFormatVersion;
 };
 
 // The metadata of the replicated WAL. The WAL bytes are stored separately, as Piece records.
-struct WalLog {
+struct WalMetadata {
   using Message = proto::SqlWalLog;
   // How many PostgreSQL timelines are remembered. Beyond that, the oldest is dropped.
   static constexpr std::size_t kMaxTimelines = 64;
 
-  Database database;
+  DatabaseIdentity database;
   // Whether a majority of the nodes has ever had a copy of the database. Until then, no client has
   // used the database, so a leader without a copy may create a new database instead.
   bool is_established = false;
@@ -107,30 +107,31 @@ struct WalLog {
   std::uint32_t version = kFormatVersion;
 
   // Returns the current WAL timeline, or an empty Timeline if there is none yet.
-  [[nodiscard]] Timeline current() const {
+  [[nodiscard]] Timeline current_timeline() const {
     return timelines.empty() ? Timeline{} : timelines.back();
   }
   // Returns whether `timelines` contains the timeline with this id.
-  [[nodiscard]] bool has(Token timeline) const {
+  [[nodiscard]] bool has_timeline(RandomId timeline) const {
     return std::ranges::count(timelines, timeline, &Timeline::token) != 0;
   }
   // Returns the size of the WAL that this log still stores.
-  [[nodiscard]] std::uint64_t kept_bytes() const { return end - std::min(start, end); }
+  [[nodiscard]] std::uint64_t retained_bytes() const { return end - std::min(start, end); }
 
   // Returns whether `piece` may be appended: it must continue the WAL, or begin a valid timeline.
-  [[nodiscard]] bool accepts(const Piece& piece) const {
+  [[nodiscard]] bool can_append(const WalPiece& piece) const {
     if (piece.number != next) return false;
-    if (!piece.beginning) return piece.token == current().token && piece.offset == end;
+    if (!piece.beginning) return piece.token == current_timeline().token && piece.offset == end;
     if (piece.beginning->parent == 0) return !is_established;
     // A new timeline may begin after `end`, up to the end of that WAL file, because a segment
     // switch record skips the remainder of its file.
-    const Lsn furthest = (end + kSegmentBytes - 1) / kSegmentBytes * kSegmentBytes;
-    return piece.beginning->database == database && piece.beginning->parent == current().number &&
-           piece.timeline > current().number && piece.offset > current().begins_at &&
-           piece.offset <= furthest;
+    const Lsn furthest = (end + kWalSegmentBytes - 1) / kWalSegmentBytes * kWalSegmentBytes;
+    return piece.beginning->database == database &&
+           piece.beginning->parent == current_timeline().number &&
+           piece.timeline > current_timeline().number &&
+           piece.offset > current_timeline().begins_at && piece.offset <= furthest;
   }
-  // Updates the metadata for an appended piece. Requires accepts(piece).
-  void add(const Piece& piece) {
+  // Updates the metadata for an appended piece. Requires can_append(piece).
+  void record_append(const WalPiece& piece) {
     if (piece.beginning) {
       if (piece.beginning->parent == 0) timelines.clear();
       if (timelines.size() == kMaxTimelines) timelines.erase(timelines.begin());
@@ -138,14 +139,14 @@ struct WalLog {
       timelines.push_back({piece.token, piece.timeline, piece.offset});
     }
     if (first == next) start = piece.offset;
-    end = piece.end();
+    end = piece.end_lsn();
     ++next;
   }
 
-  friend bool operator==(const WalLog&, const WalLog&) = default;
+  friend bool operator==(const WalMetadata&, const WalMetadata&) = default;
 };
 
-// Serializes a sql::Entry, sql::WalLog or sql::Copy record as protobuf.
+// Serializes a sql::Entry, sql::WalMetadata or sql::Copy record as protobuf.
 template <class Record>
 [[nodiscard]] std::string encode(const Record& record) {
   return protobuf::encode<typename Record::Message>(record);

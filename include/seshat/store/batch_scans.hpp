@@ -25,16 +25,17 @@
 namespace seshat {
 
 // Scans the rows in RocksDB merged with a batch's uncommitted changes.
-class BatchScans final : private OrderedMap {
+class BatchScanner final : private OrderedMap {
  public:
   // Prepares scans that see `disk` as if a batch's `changes` were applied to it. While this object
   // exists, `disk` must not change, and `changes` must not be cleared.
-  BatchScans(const OrderedMap& disk, const RowTable& changes) : disk_(disk), changes_(changes) {
-    for (const RowTable::Row& row : changes) note_put(row);
+  BatchScanner(const OrderedMap& disk, const RowTable& changes)
+      : disk_rows_(disk), changes_(changes) {
+    for (const RowTable::Row& row : changes) index_written_row(row);
   }
 
   // Adds `row` to the sorted index of written rows. Call it when a row of `changes` gets a value.
-  void note_put(const RowTable::Row& row) {
+  void index_written_row(const RowTable::Row& row) {
     written_row_indexes_.insert(static_cast<std::size_t>(&row - changes_.begin()));
   }
 
@@ -45,7 +46,7 @@ class BatchScans final : private OrderedMap {
       for (auto at = written_row_indexes_.lower_bound(key); at != written_row_indexes_.end();
            at = written_row_indexes_.erase(at)) {
         const RowTable::Row& row = changes_.begin()[*at];
-        if (!row.erased()) return ChangedRow{row.key(), row.value()};
+        if (!row.is_tombstone()) return ChangedRow{row.key(), row.value()};
       }
       return std::nullopt;
     };
@@ -54,11 +55,11 @@ class BatchScans final : private OrderedMap {
 
  private:
   using Clock = std::chrono::steady_clock;
-  static constexpr std::chrono::microseconds kSlowSearchTime{20};
+  static constexpr std::chrono::microseconds kSlowSearchThreshold{20};
   static constexpr std::size_t kMaxEmptyRangesBytes = 16 << 20;
 
   // Compares indexes into `rows` by the keys of the rows at those indexes.
-  struct ByKey {
+  struct CompareByRowKey {
     using is_transparent = void;
     const RowTable* rows;
     [[nodiscard]] std::string_view key(std::size_t position) const {
@@ -70,7 +71,7 @@ class BatchScans final : private OrderedMap {
 
   // ---- OrderedMap: the rows on disk that the batch has not changed
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    return changes_.find(key) != nullptr ? Lookup::kAbsent : disk_.get(key, value);
+    return changes_.find(key) != nullptr ? Lookup::kAbsent : disk_rows_.get(key, value);
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
@@ -83,7 +84,7 @@ class BatchScans final : private OrderedMap {
         skip_empty_range(key, skip_to);
         return true;
       }
-      note_empty_range(begin, key, search_start_time);
+      cache_empty_range_if_slow(begin, key, search_start_time);
       continues = visit(key, value, skip_to);
       begin = skip_to;
       if (begin.empty()) begin.assign(key) += '\0';
@@ -93,8 +94,9 @@ class BatchScans final : private OrderedMap {
     };
     std::string first(from);
     skip_empty_range(from, first);
-    const Lookup lookup = disk_.scan_with_skips(first, to, visit_unchanged);
-    if (lookup == Lookup::kFound && continues) note_empty_range(begin, to, search_start_time);
+    const Lookup lookup = disk_rows_.scan_with_skips(first, to, visit_unchanged);
+    if (lookup == Lookup::kFound && continues)
+      cache_empty_range_if_slow(begin, to, search_start_time);
     return lookup;
   }
 
@@ -104,9 +106,9 @@ class BatchScans final : private OrderedMap {
     if (gap != empty_ranges_.end() && gap->second <= key) skip_to = gap->first;
   }
   // Remembers that the key range [begin, end) is empty, if searching it since `search_start_time` was slow.
-  void note_empty_range(std::string_view begin, std::string_view end,
-                        Clock::time_point search_start_time) const {
-    if (Clock::now() - search_start_time < kSlowSearchTime || begin >= end) return;
+  void cache_empty_range_if_slow(std::string_view begin, std::string_view end,
+                                 Clock::time_point search_start_time) const {
+    if (Clock::now() - search_start_time < kSlowSearchThreshold || begin >= end) return;
     empty_ranges_bytes_ += begin.size() + end.size() + RowTable::kRowOverheadBytes;
     if (empty_ranges_bytes_ > kMaxEmptyRangesBytes) {
       empty_ranges_.clear();
@@ -119,12 +121,12 @@ class BatchScans final : private OrderedMap {
     empty_ranges_.emplace(end, std::move(first));
   }
 
-  const OrderedMap& disk_;
+  const OrderedMap& disk_rows_;
   const RowTable& changes_;
   // Indexes into `changes_` of the rows that the batch has written, in key order. The batch may
   // have erased some of these rows since.
-  std::set<std::size_t, ByKey> written_row_indexes_{ByKey{&changes_}};
-  // Key ranges that scans of `disk_` can skip, because they have no rows, or only rows that the
+  std::set<std::size_t, CompareByRowKey> written_row_indexes_{CompareByRowKey{&changes_}};
+  // Key ranges that scans of `disk_rows_` can skip, because they have no rows, or only rows that the
   // batch has changed. Maps the exclusive end of each range to its first key.
   mutable std::map<std::string, std::string, std::less<>> empty_ranges_;
   mutable std::size_t empty_ranges_bytes_ =

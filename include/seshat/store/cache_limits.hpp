@@ -21,9 +21,9 @@ namespace seshat {
 
 // Shrinks the row cache and the block cache when the process needs their memory, and lets them grow
 // back afterwards.
-class CacheLimits {
+class CacheResizer {
  public:
-  CacheLimits(const StoreDatabase& database, const StoreGroups& groups)
+  CacheResizer(const StoreDatabase& database, const StoreGroups& groups)
       : database_(database), groups_(groups) {}
 
   // Shrinks the caches to make room for a client write of `write_bytes` that will be copied in
@@ -74,7 +74,8 @@ class CacheLimits {
   std::uint64_t shrink_row_caches(std::uint64_t wanted_bytes) {
     if (wanted_bytes == 0) return 0;
     std::uint64_t used_bytes = 0;
-    for (const StoreGroup& group : groups_) used_bytes += group.data.now()->cache().size_bytes();
+    for (const StoreGroup& group : groups_)
+      used_bytes += group.data.current()->row_cache().size_bytes();
     const std::uint64_t freed_bytes = std::min(used_bytes, wanted_bytes);
     set_row_cache_limit(std::min(row_cache_limit_bytes_, used_bytes - freed_bytes));
     return freed_bytes;
@@ -92,7 +93,7 @@ class CacheLimits {
     row_cache_limit_bytes_ = limit_bytes;
     for (const StoreGroup& group : groups_) {
       if (group.kind != GroupKind::kData) continue;
-      group.data.now()->cache().set_limit_bytes(limit_bytes / database_.shard_count());
+      group.data.current()->row_cache().set_limit_bytes(limit_bytes / database_.shard_count());
     }
   }
 

@@ -22,8 +22,8 @@
 //
 // Guarantees: A row is removed only after the state in which its number is dead is durable.
 //             Otherwise a crash could bring back an older state that needs the row. A frozen state
-//             (frozen_map()) keeps its rows, although RocksDB ignores snapshots here.
-// Threads:    any. RocksDB calls the filters on its own threads. reclaim() blocks on the disk.
+//             (point_in_time_view()) keeps its rows, although RocksDB ignores snapshots here.
+// Threads:    any. RocksDB calls the filters on its own threads. reclaim_log_space() blocks on the disk.
 // Limits:     Of a log, up to that quarter, and old rows in the newest tables, may remain.
 #ifndef SESHAT_STORE_COMPACTION_HPP
 #define SESHAT_STORE_COMPACTION_HPP
@@ -57,14 +57,14 @@ namespace seshat {
 
 // The lowest RocksDB key of a Raft log that is still needed. Rows below this key may be removed, so
 // the key is raised only after a log compaction is durable.
-class LogFloor {
+class LogLowWatermark {
  public:
   [[nodiscard]] std::string key() const {
     const std::lock_guard lock(mutex_);
     return key_;
   }
   // Makes `key` the lowest needed key, unless the current one is higher.
-  void raise(std::string key) {
+  void advance_to(std::string key) {
     const std::lock_guard lock(mutex_);
     if (key > key_) key_ = std::move(key);
   }
@@ -82,11 +82,11 @@ class FilterFactory final : public rocksdb::CompactionFilterFactory {
  public:
   using MakeFilter = std::function<std::unique_ptr<rocksdb::CompactionFilter>()>;
   FilterFactory(const char* name, bool filters_flushes, MakeFilter make)
-      : name_(name), filters_flushes_(filters_flushes), make_filter_(std::move(make)) {}
+      : name_(name), should_filter_flushes_(filters_flushes), make_filter_(std::move(make)) {}
   const char* Name() const override { return name_; }
   bool ShouldFilterTableFileCreation(rocksdb::TableFileCreationReason reason) const override {
     return reason == rocksdb::TableFileCreationReason::kCompaction ||
-           (filters_flushes_ && reason == rocksdb::TableFileCreationReason::kFlush);
+           (should_filter_flushes_ && reason == rocksdb::TableFileCreationReason::kFlush);
   }
   std::unique_ptr<rocksdb::CompactionFilter> CreateCompactionFilter(
       const rocksdb::CompactionFilter::Context&) override {
@@ -95,40 +95,40 @@ class FilterFactory final : public rocksdb::CompactionFilterFactory {
 
  private:
   const char* const name_;
-  const bool filters_flushes_;
+  const bool should_filter_flushes_;
   const MakeFilter make_filter_;
 };
 
 // A compaction filter that drops all log rows whose keys are below `floor`, in a single skip.
-class BelowFloorFilter final : public rocksdb::CompactionFilter {
+class ObsoleteLogRowsFilter final : public rocksdb::CompactionFilter {
  public:
-  explicit BelowFloorFilter(std::string floor) : floor_(std::move(floor)) {}
+  explicit ObsoleteLogRowsFilter(std::string floor) : first_kept_key_(std::move(floor)) {}
   const char* Name() const override { return "seshat.BelowFloor"; }
   Decision FilterV2(int, const rocksdb::Slice& key, ValueType, const rocksdb::Slice&, std::string*,
                     std::string* skip_until) const override {
-    if (key.compare(floor_) >= 0) return Decision::kKeep;
-    *skip_until = floor_;
+    if (key.compare(first_kept_key_) >= 0) return Decision::kKeep;
+    *skip_until = first_kept_key_;
     return Decision::kRemoveAndSkipUntil;
   }
 
  private:
   // The lowest key to keep. The filter drops all rows below it.
-  std::string floor_;
+  std::string first_kept_key_;
 };
 
 // Returns a factory for compaction filters that drop the Raft log rows below the key `floor`.
-[[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> below_floor_filter_factory(
-    std::shared_ptr<const LogFloor> floor) {
+[[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> obsolete_log_filter_factory(
+    std::shared_ptr<const LogLowWatermark> floor) {
   return std::make_shared<FilterFactory>(
       "seshat.BelowFloorFactory", true,
-      [floor = std::move(floor)] { return std::make_unique<BelowFloorFilter>(floor->key()); });
+      [floor = std::move(floor)] { return std::make_unique<ObsoleteLogRowsFilter>(floor->key()); });
 }
 
 // Estimates how many bytes the rows below the key `floor` take in the table files of `log`. Returns
 // 0 after an error.
-[[nodiscard]] inline std::uint64_t table_bytes_below(rocksdb::DB& db,
-                                                     rocksdb::ColumnFamilyHandle& log,
-                                                     const std::string& floor) {
+[[nodiscard]] inline std::uint64_t sst_bytes_below_key(rocksdb::DB& db,
+                                                       rocksdb::ColumnFamilyHandle& log,
+                                                       const std::string& floor) {
   const rocksdb::Range below({}, floor);
   std::uint64_t size_bytes = 0;
   rocksdb::SizeApproximationOptions tables;
@@ -138,8 +138,8 @@ class BelowFloorFilter final : public rocksdb::CompactionFilter {
 
 // Deletes the level-0 tables whose keys are all below `floor`. It does so by compacting them: the
 // compaction filter drops every row.
-inline void drop_level_0_below(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
-                               const std::string& floor) {
+inline void drop_level0_tables_below(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
+                                     const std::string& floor) {
   rocksdb::ColumnFamilyMetaData family;
   db.GetColumnFamilyMetaData(&log, &family);
   // The names of the table files that hold only compacted log entries.
@@ -155,14 +155,14 @@ inline void drop_level_0_below(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log
 // Frees the disk space of the rows of `log` below the key `floor`. Up to `min_compaction_bytes` of
 // them may remain. Files that can't be deleted now are left to the next call. Disk errors are
 // reported to the RocksDB event listener.
-inline void reclaim(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, const std::string& floor,
-                    std::uint64_t min_compaction_bytes) {
+inline void reclaim_log_space(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
+                              const std::string& floor, std::uint64_t min_compaction_bytes) {
   const rocksdb::Slice end(floor);
   rocksdb::DeleteFilesInRange(&db, &log, nullptr, &end, /*include_end=*/false)
       .PermitUncheckedError();
-  if (table_bytes_below(db, log, floor) < min_compaction_bytes) return;
-  drop_level_0_below(db, log, floor);
-  if (table_bytes_below(db, log, floor) < min_compaction_bytes) return;
+  if (sst_bytes_below_key(db, log, floor) < min_compaction_bytes) return;
+  drop_level0_tables_below(db, log, floor);
+  if (sst_bytes_below_key(db, log, floor) < min_compaction_bytes) return;
   // CompactRange is the last resort: it also rewrites live entries, and flushes the memtable.
   rocksdb::CompactRangeOptions options;
   options.exclusive_manual_compaction = false;
@@ -174,63 +174,64 @@ inline void reclaim(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, const std
 // ---- Databases ----------------------------------------------------------------------------------
 
 // Tracks which Redis databases were emptied, so that compactions can drop their old rows.
-class DeadDatabases {
+class DeadDatabaseTracker {
  public:
   // The internal numbers that identify the Redis databases in row keys, as of a durable state.
   // FLUSHDB gives a database a new number; its old number is then dead.
-  struct Numbers {
-    std::uint32_t next = 0;  // the number that the next FLUSHDB will assign
+  struct DatabaseNumbers {
+    std::uint32_t next_number = 0;  // the number that the next FLUSHDB will assign
     std::vector<std::uint32_t> live_numbers = {};
     // The initial numbers of emptied Redis databases with an index of 16 or more. These numbers are
     // listed explicitly because they exceed `next`, unlike all other dead numbers.
     std::vector<std::uint32_t> dead_initial_numbers = {};
 
     [[nodiscard]] bool is_dead(std::uint32_t number) const {
-      if (number >= next)
+      if (number >= next_number)
         return std::ranges::find(dead_initial_numbers, number) != dead_initial_numbers.end();
       return std::ranges::find(live_numbers, number) == live_numbers.end();
     }
     // Returns whether any database number is dead, that is, abandoned by FLUSHDB or FLUSHALL.
     [[nodiscard]] bool has_dead_numbers() const {
-      const auto below = [&](std::uint32_t number) { return number < next; };
-      return std::ranges::count_if(live_numbers, below) != next || !dead_initial_numbers.empty();
+      const auto below = [&](std::uint32_t number) { return number < next_number; };
+      return std::ranges::count_if(live_numbers, below) != next_number ||
+             !dead_initial_numbers.empty();
     }
   };
 
   // Records which database ids are in use in `state`, so that compactions can drop the rows of
-  // flushed databases. `state` must be durable. Does nothing while a token from hold() exists.
-  void note_durable(const MachineState& state) {
+  // flushed databases. `state` must be durable. Does nothing while a token from pause_cleanup() exists.
+  void update_from_durable_state(const MachineState& state) {
     const std::lock_guard lock(mutex_);
-    if (is_held()) return;  // a later note_durable() records the numbers
-    numbers_.next = state.next_database_number;
-    numbers_.live_numbers.clear();
-    numbers_.dead_initial_numbers.clear();
+    if (is_cleanup_paused()) return;  // a later update_from_durable_state() records the numbers
+    database_numbers_.next_number = state.next_database_number;
+    database_numbers_.live_numbers.clear();
+    database_numbers_.dead_initial_numbers.clear();
     state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
-      numbers_.live_numbers.push_back(database.number);
-      const std::uint32_t first = DatabaseStates::initial_number(i);
-      if (i >= kDatabases && database.number != first)
-        numbers_.dead_initial_numbers.push_back(first);
+      database_numbers_.live_numbers.push_back(database.number);
+      const std::uint32_t first = DatabaseStates::initial_storage_number(i);
+      if (i >= kStandardDatabaseCount && database.number != first)
+        database_numbers_.dead_initial_numbers.push_back(first);
     });
   }
   // Returns a handle that delays garbage collection. While the handle exists, compactions keep the
   // rows of databases that are flushed after this call.
-  [[nodiscard]] std::shared_ptr<const void> hold() const {
+  [[nodiscard]] std::shared_ptr<const void> pause_cleanup() const {
     const std::lock_guard lock(mutex_);
-    return hold_token_;
+    return pause_token_;
   }
-  // Returns the internal database numbers that note_durable() last recorded.
-  [[nodiscard]] Numbers numbers() const {
+  // Returns the internal database numbers that update_from_durable_state() last recorded.
+  [[nodiscard]] DatabaseNumbers database_numbers() const {
     const std::lock_guard lock(mutex_);
-    return numbers_;
+    return database_numbers_;
   }
-  // Returns whether compactions must keep the rows of newly emptied databases; see hold().
-  [[nodiscard]] bool is_held() const { return hold_token_.use_count() > 1; }
+  // Returns whether compactions must keep the rows of newly emptied databases; see pause_cleanup().
+  [[nodiscard]] bool is_cleanup_paused() const { return pause_token_.use_count() > 1; }
 
  private:
   mutable std::mutex mutex_;
-  // The token that hold() returns. Only its reference count matters.
-  std::shared_ptr<const int> hold_token_ = std::make_shared<const int>(0);
-  Numbers numbers_;
+  // The token that pause_cleanup() returns. Only its reference count matters.
+  std::shared_ptr<const int> pause_token_ = std::make_shared<const int>(0);
+  DatabaseNumbers database_numbers_;
 };
 
 namespace store_detail {
@@ -239,7 +240,7 @@ namespace store_detail {
 // database; the compaction filter keeps such rows.
 [[nodiscard]] inline std::optional<std::uint32_t> database_number_of_row(std::string_view row) {
   // The size of the row key's slot (2 bytes) and of its reserved "copy" field (4 bytes).
-  constexpr std::size_t kSlotAndCopyBytes = 6;
+  constexpr std::size_t kSlotAndReservedBytes = 6;
   const auto number_at = [&](std::size_t at) -> std::optional<std::uint32_t> {
     if (row.size() < at + sizeof(std::uint32_t)) return std::nullopt;
     return static_cast<std::uint32_t>(read_big_endian(row.substr(at, sizeof(std::uint32_t))));
@@ -249,10 +250,10 @@ namespace store_detail {
     case kValuePrefix:
     case kExpiryPrefix:
       return 0;
-    case kNumberedValuePrefix:
-      return number_at(1 + kSlotAndCopyBytes);
-    case kNumberedExpiryPrefix:
-      return number_at(1 + sizeof(std::uint64_t) + kSlotAndCopyBytes);
+    case kValueWithDatabasePrefix:
+      return number_at(1 + kSlotAndReservedBytes);
+    case kExpiryWithDatabasePrefix:
+      return number_at(1 + sizeof(std::uint64_t) + kSlotAndReservedBytes);
     case collections::kPagePrefix:
     case collections::kGarbagePrefix:
       return number_at(1 + sizeof(Slot));
@@ -264,25 +265,26 @@ namespace store_detail {
 // A compaction filter that drops the rows of databases that FLUSHDB or FLUSHALL has emptied.
 class DeadRowsFilter final : public rocksdb::CompactionFilter {
  public:
-  explicit DeadRowsFilter(DeadDatabases::Numbers numbers) : numbers_(std::move(numbers)) {}
+  explicit DeadRowsFilter(DeadDatabaseTracker::DatabaseNumbers numbers)
+      : database_numbers_(std::move(numbers)) {}
   const char* Name() const override { return "seshat.DeadRows"; }
   Decision FilterV2(int, const rocksdb::Slice& key, ValueType, const rocksdb::Slice&, std::string*,
                     std::string*) const override {
     const std::optional<std::uint32_t> number = database_number_of_row(key.ToStringView());
-    return number && numbers_.is_dead(*number) ? Decision::kRemove : Decision::kKeep;
+    return number && database_numbers_.is_dead(*number) ? Decision::kRemove : Decision::kKeep;
   }
 
  private:
-  DeadDatabases::Numbers numbers_;
+  DeadDatabaseTracker::DatabaseNumbers database_numbers_;
 };
 
 // Returns a factory of compaction filters that drop the rows of emptied databases. The factory
 // creates no filter if no database was emptied.
 [[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> dead_rows_filter_factory(
-    std::shared_ptr<const DeadDatabases> databases) {
+    std::shared_ptr<const DeadDatabaseTracker> databases) {
   return std::make_shared<FilterFactory>(
       "seshat.DeadRowsFactory", false, [databases = std::move(databases)] {
-        DeadDatabases::Numbers numbers = databases->numbers();
+        DeadDatabaseTracker::DatabaseNumbers numbers = databases->database_numbers();
         return numbers.has_dead_numbers() ? std::make_unique<DeadRowsFilter>(std::move(numbers))
                                           : nullptr;
       });
@@ -290,41 +292,42 @@ class DeadRowsFilter final : public rocksdb::CompactionFilter {
 
 // ---- Splitting tables ---------------------------------------------------------------------------
 
-// Makes a compaction start a new output table at each key that was passed to set().
-class SplitKeys final : public rocksdb::SstPartitionerFactory {
+// Makes a compaction start a new output table at each key that was passed to set_split_keys().
+class KeyPartitionerFactory final : public rocksdb::SstPartitionerFactory {
  public:
   const char* Name() const override { return "seshat.SplitKeys"; }
 
   // Sets the sorted keys at which the next compaction starts a new output table. Call it on the
   // thread that runs the compaction.
-  void set(std::vector<std::string> keys) { keys_ = std::move(keys); }
+  void set_split_keys(std::vector<std::string> keys) { split_keys_ = std::move(keys); }
 
   std::unique_ptr<rocksdb::SstPartitioner> CreatePartitioner(
       const rocksdb::SstPartitioner::Context&) const override {
-    return keys_.empty() ? nullptr : std::make_unique<Partitioner>(keys_);
+    return split_keys_.empty() ? nullptr : std::make_unique<Partitioner>(split_keys_);
   }
 
  private:
   // Makes a compaction start a new SST file at each of the given keys.
   class Partitioner final : public rocksdb::SstPartitioner {
    public:
-    explicit Partitioner(const std::vector<std::string>& keys) : keys_(keys) {}
+    explicit Partitioner(const std::vector<std::string>& keys) : split_keys_(keys) {}
     const char* Name() const override { return "seshat.SplitKeys"; }
 
     rocksdb::PartitionerResult ShouldPartition(const rocksdb::PartitionerRequest& rows) override {
-      const auto next =
-          std::upper_bound(keys_.begin(), keys_.end(), rows.prev_user_key->ToStringView());
-      const bool splits = next != keys_.end() && *next <= rows.current_user_key->ToStringView();
+      const auto next = std::upper_bound(split_keys_.begin(), split_keys_.end(),
+                                         rows.prev_user_key->ToStringView());
+      const bool splits =
+          next != split_keys_.end() && *next <= rows.current_user_key->ToStringView();
       return splits ? rocksdb::kRequired : rocksdb::kNotRequired;
     }
     bool CanDoTrivialMove(const rocksdb::Slice&, const rocksdb::Slice&) override { return false; }
 
    private:
-    const std::vector<std::string>& keys_;
+    const std::vector<std::string>& split_keys_;
   };
 
   // The sorted keys at which a compaction starts a new SST file.
-  std::vector<std::string> keys_;
+  std::vector<std::string> split_keys_;
 };
 
 }  // namespace store_detail

@@ -33,16 +33,16 @@ namespace seshat {
 
 // One compaction of limited size: the arguments of one call of DB::CompactFiles.
 struct CompactionStep {
-  std::vector<std::string> tables = {};
-  std::uint64_t size_bytes = 0;  // total size of `tables`
+  std::vector<std::string> input_tables = {};
+  std::uint64_t input_bytes = 0;  // total size of `tables`
   int output_level = 0;
   std::vector<std::string> split_keys = {};  // sorted keys at which a new output table begins
 
   // Adds tables to the input of this compaction step.
-  void add(std::span<const rocksdb::SstFileMetaData> inputs) {
+  void add_input_tables(std::span<const rocksdb::SstFileMetaData> inputs) {
     for (const rocksdb::SstFileMetaData& table : inputs) {
-      tables.push_back(table.name);
-      size_bytes += table.size;
+      input_tables.push_back(table.name);
+      input_bytes += table.size;
     }
   }
 };
@@ -65,12 +65,12 @@ class CompactionPicker {
   // Creates a picker for the tables of `family`. A compaction that it picks reads at most
   // `max_step_bytes`, unless that compaction is already minimal (one table from each level).
   CompactionPicker(rocksdb::ColumnFamilyMetaData family, std::uint64_t max_step_bytes)
-      : family_(std::move(family)),
+      : family_metadata_(std::move(family)),
         max_level_0_step_bytes_(std::min<std::uint64_t>(max_step_bytes, 2ULL << 30)),
         max_step_bytes_(std::min<std::uint64_t>(max_step_bytes, 768ULL << 20)) {}
 
-  [[nodiscard]] std::uint64_t size_bytes() const { return family_.size; }
-  [[nodiscard]] std::size_t level_0_tables() const { return tables(0).size(); }
+  [[nodiscard]] std::uint64_t total_table_bytes() const { return family_metadata_.size; }
+  [[nodiscard]] std::size_t level_0_table_count() const { return tables_in_level(0).size(); }
 
   // Returns a compaction that shrinks an oversized level, or nullopt if no level is oversized.
   // Level 0 is checked last, so its size shows whether compactions keep up with writes.
@@ -78,38 +78,40 @@ class CompactionPicker {
     for (int level = next_nonempty_level(0); level < bottom_level();
          level = next_nonempty_level(level)) {
       const int next = next_nonempty_level(level);
-      if (size_of(level) * kLevelSizeRatio > size_of(next)) return merge_down(level, next);
+      if (size_of(level) * kLevelSizeRatio > size_of(next))
+        return pick_merge_into_level(level, next);
     }
-    if (level_0_tables() >= kLevel0CompactionTrigger || size_of(0) > max_level_0_step_bytes_ / 2)
-      return merge_level_0();
+    if (level_0_table_count() >= kLevel0CompactionTrigger ||
+        size_of(0) > max_level_0_step_bytes_ / 2)
+      return pick_level_0_merge();
     return std::nullopt;
   }
 
   // Returns a compaction that merges the oldest level-0 tables into a lower level. If level 1 is
   // too large for that, returns a compaction that shrinks level 1. Level 0 must not be empty.
-  [[nodiscard]] CompactionStep merge_level_0() const {
+  [[nodiscard]] CompactionStep pick_level_0_merge() const {
     CompactionStep step;
-    for (Tables left = tables(0); !left.empty(); left = left.first(left.size() - 1)) {
-      if (!step.tables.empty() &&
-          step.size_bytes + left.back().size > max_level_0_step_bytes_ / 3 * 2)
+    for (Tables left = tables_in_level(0); !left.empty(); left = left.first(left.size() - 1)) {
+      if (!step.input_tables.empty() &&
+          step.input_bytes + left.back().size > max_level_0_step_bytes_ / 3 * 2)
         break;
-      step.add(left.last(1));
+      step.add_input_tables(left.last(1));
     }
     const int top = next_nonempty_level(0);
     const bool fits =
-        size_of(top) == 0 || step.size_bytes + size_of(top) <= max_level_0_step_bytes_;
-    if (!fits && top == 1) return merge_down(1, 2);
+        size_of(top) == 0 || step.input_bytes + size_of(top) <= max_level_0_step_bytes_;
+    if (!fits && top == 1) return pick_merge_into_level(1, 2);
     const bool is_cheap =
-        size_of(top) <= std::max(kLevelSizeRatio * step.size_bytes, kSmallLevelBytes);
+        size_of(top) <= std::max(kLevelSizeRatio * step.input_bytes, kSmallLevelBytes);
     step.output_level = fits && (is_cheap || top == 1) ? top : top - 1;
-    step.add(tables(step.output_level));
+    step.add_input_tables(tables_in_level(step.output_level));
     return step;
   }
 
-  [[nodiscard]] FullCompaction begin_full_compaction() const {
+  [[nodiscard]] FullCompaction plan_full_compaction() const {
     FullCompaction full;
     for (int level = 0; level <= bottom_level(); ++level) {
-      for (const Table& table : tables(level)) {
+      for (const Table& table : tables_in_level(level)) {
         full.last_sequence = std::max(full.last_sequence, table.largest_seqno);
         full.last_file_number = std::max(full.last_file_number, table.file_number);
       }
@@ -122,19 +124,21 @@ class CompactionPicker {
   // tables.
   [[nodiscard]] std::optional<CompactionStep> next_step(const FullCompaction& full) const {
     for (int level = 0; level < bottom_level(); ++level) {
-      for (const Table& table : tables(level)) {
+      for (const Table& table : tables_in_level(level)) {
         if (table.smallest_seqno > full.last_sequence) continue;
-        return level == 0 ? merge_level_0() : merge_down(table, level, next_nonempty_level(level));
+        return level == 0 ? pick_level_0_merge()
+                          : pick_merge_into_level(table, level, next_nonempty_level(level));
       }
     }
     CompactionStep step{.output_level = bottom_level()};
-    for (const Table& table : tables(bottom_level())) {
+    for (const Table& table : tables_in_level(bottom_level())) {
       const bool is_old = table.file_number <= full.last_file_number;
-      if (!step.tables.empty() && (!is_old || step.size_bytes + table.size > max_step_bytes_))
+      if (!step.input_tables.empty() &&
+          (!is_old || step.input_bytes + table.size > max_step_bytes_))
         break;
-      if (is_old) step.add({&table, 1});
+      if (is_old) step.add_input_tables({&table, 1});
     }
-    return step.tables.empty() ? std::nullopt : std::optional(std::move(step));
+    return step.input_tables.empty() ? std::nullopt : std::optional(std::move(step));
   }
 
  private:
@@ -144,12 +148,14 @@ class CompactionPicker {
   // Merging level-0 tables into a level of at most this size always counts as cheap.
   static constexpr std::uint64_t kSmallLevelBytes = 8 << 20;
 
-  [[nodiscard]] int bottom_level() const { return static_cast<int>(family_.levels.size()) - 1; }
-  // Returns the tables of `level`: newest first for level 0, sorted by key for the other levels.
-  [[nodiscard]] Tables tables(int level) const {
-    return family_.levels[static_cast<std::size_t>(level)].files;
+  [[nodiscard]] int bottom_level() const {
+    return static_cast<int>(family_metadata_.levels.size()) - 1;
   }
-  [[nodiscard]] std::uint64_t size_of(int level) const { return size_of(tables(level)); }
+  // Returns the tables of `level`: newest first for level 0, sorted by key for the other levels.
+  [[nodiscard]] Tables tables_in_level(int level) const {
+    return family_metadata_.levels[static_cast<std::size_t>(level)].files;
+  }
+  [[nodiscard]] std::uint64_t size_of(int level) const { return size_of(tables_in_level(level)); }
   [[nodiscard]] static std::uint64_t size_of(Tables table_list) {
     std::uint64_t size_bytes = 0;
     for (const Table& table : table_list) size_bytes += table.size;
@@ -158,29 +164,33 @@ class CompactionPicker {
   // Returns the first level below `level` that has tables, or else the bottom level.
   [[nodiscard]] int next_nonempty_level(int level) const {
     do ++level;
-    while (level < bottom_level() && tables(level).empty());
+    while (level < bottom_level() && tables_in_level(level).empty());
     return level;
   }
   [[nodiscard]] Tables overlapping_tables(const Table& table, int level) const {
-    return {std::ranges::lower_bound(tables(level), table.smallestkey, {}, &Table::largestkey),
-            std::ranges::upper_bound(tables(level), table.largestkey, {}, &Table::smallestkey)};
+    return {
+        std::ranges::lower_bound(tables_in_level(level), table.smallestkey, {}, &Table::largestkey),
+        std::ranges::upper_bound(tables_in_level(level), table.largestkey, {},
+                                 &Table::smallestkey)};
   }
 
   // Returns a compaction that merges one table of `level` into level `next`. It picks the table
   // with the lowest write amplification.
-  [[nodiscard]] CompactionStep merge_down(int level, int next) const {
+  [[nodiscard]] CompactionStep pick_merge_into_level(int level, int next) const {
     const auto cost = [&](const Table& table) {
       return static_cast<double>(size_of(overlapping_tables(table, next))) /
              static_cast<double>(table.size);
     };
-    return merge_down(*std::ranges::min_element(tables(level), {}, cost), level, next);
+    return pick_merge_into_level(*std::ranges::min_element(tables_in_level(level), {}, cost), level,
+                                 next);
   }
-  [[nodiscard]] CompactionStep merge_down(const Table& table, int level, int next) const {
+  [[nodiscard]] CompactionStep pick_merge_into_level(const Table& table, int level,
+                                                     int next) const {
     const Tables below = overlapping_tables(table, next);
     CompactionStep step{.output_level = next};
-    step.add({&table, 1});
+    step.add_input_tables({&table, 1});
     if (below.size() <= 1 || table.size + size_of(below) <= max_step_bytes_) {
-      step.add(below);
+      step.add_input_tables(below);
       return step;
     }
     step.output_level = level;
@@ -194,7 +204,7 @@ class CompactionPicker {
     return step;
   }
 
-  const rocksdb::ColumnFamilyMetaData family_;
+  const rocksdb::ColumnFamilyMetaData family_metadata_;
   // The input size limits of one compaction. They are capped even on a large disk, because a
   // running compaction delays those of all other Raft groups.
   const std::uint64_t max_level_0_step_bytes_;

@@ -12,7 +12,7 @@
 // Guarantees: No step begins unless it fits into the free space (store/disk_space.hpp). If compactions
 //             fall behind, entries are applied more slowly (apply_delay_for), but logs are written as before.
 // Limits:     A backup or a snapshot keeps the rows that it contains, so their space returns later.
-// Threads:    It has one, with low priority. The owner calls start(), stop() and join(). A test may call
+// Threads:    It has one, with low priority. The owner calls start(), stop() and cancel_and_join(). A test may call
 //             run_once() instead. Any thread may call the other functions.
 #ifndef SESHAT_STORE_COMPACTOR_HPP
 #define SESHAT_STORE_COMPACTOR_HPP
@@ -48,7 +48,7 @@ namespace seshat {
 // Runs the RocksDB compactions of the state machines' data, one step at a time.
 class StoreCompactor {
  public:
-  using Done = std::function<void(Result<void>)>;
+  using DoneCallback = std::function<void(Result<void>)>;
 
   // Creates a compactor for `groups`. `has_checkpoint` returns whether a snapshot has hard links to
   // table files, so that deleting those files would free no space.
@@ -69,22 +69,22 @@ class StoreCompactor {
   void stop() {
     is_stopping_ = true;
     wakeup_.wake();
-    const std::lock_guard lock(mutex_);
-    complete_requests(requests_.size(), Error{kStoppingMessage});
+    const std::lock_guard lock(requests_mutex_);
+    complete_requests(compact_all_requests_.size(), Error{kStoppingMessage});
   }
   // Cancels the running compaction and joins the thread. Call stop() first. RocksDB can't flush
   // afterwards.
-  void join() {
+  void cancel_and_join() {
     if (!thread_.joinable()) return;
     rocksdb::CancelAllBackgroundWork(&db(), false);
     thread_.join();
   }
 
   // Compacts all rows that RocksDB has now, and then calls `done`, which must not call this object.
-  void compact_all(Done done) {
-    const std::lock_guard lock(mutex_);
+  void compact_all(DoneCallback done) {
+    const std::lock_guard lock(requests_mutex_);
     if (is_stopping_) return done(Error{kStoppingMessage});
-    requests_.push_back(std::move(done));
+    compact_all_requests_.push_back(std::move(done));
     wakeup_.wake();
   }
 
@@ -95,26 +95,26 @@ class StoreCompactor {
                                                                  std::uint64_t size_bytes) {
     if (!has_compaction_backlog(group)) return {};
     const std::uint64_t tables =
-        std::max<std::uint64_t>(group.level_0_tables, kLevel0SlowdownTrigger);
+        std::max<std::uint64_t>(group.level_0_table_count, kLevel0SlowdownTrigger);
     const std::uint64_t doublings =
         std::min<std::uint64_t>((tables - kLevel0SlowdownTrigger) / 4, 6);
     return std::chrono::microseconds(
         std::min<std::uint64_t>((size_bytes << doublings) / 64, 1'000'000));
   }
   [[nodiscard]] static bool has_compaction_backlog(const StoreGroup& group) {
-    return group.level_0_tables >= kLevel0SlowdownTrigger;
+    return group.level_0_table_count >= kLevel0SlowdownTrigger;
   }
 
   // Runs the next compaction steps of each group. Returns false if no step was run.
   bool run_once() {
-    database_.space().measure();
+    database_.disk_space().measure_free_space();
     begin_requested_compactions();
-    if (Clock::now() >= next_estimate_at_) estimate_all_groups();
+    if (Clock::now() >= next_estimate_at_) schedule_full_compactions();
     bool has_run_step = false;
     bool is_complete = true;
     for (StoreGroup& group : groups_) {
       if (group.id == kSystemGroup) continue;
-      has_run_step = compact_levels(group) || has_run_step;
+      has_run_step = try_leveled_compaction(group) || has_run_step;
       has_run_step = continue_full_compaction(group) || has_run_step;
       is_complete = is_complete && !progress_of(group).full_compaction;
     }
@@ -132,8 +132,8 @@ class StoreCompactor {
       2 * CompactionPicker::kLevel0CompactionTrigger;
   // The estimated cost of one Bloom filter miss, and of skipping one tombstone. The unit is the
   // number of bytes that could be compacted in the same time.
-  static constexpr std::uint64_t kBytesPerFilterMiss = 128;
-  static constexpr std::uint64_t kBytesPerSkippedRow = 20;
+  static constexpr std::uint64_t kFilterMissCostBytes = 128;
+  static constexpr std::uint64_t kSkippedRowCostBytes = 20;
 
   // The compaction state of one Raft group.
   struct GroupProgress {
@@ -142,7 +142,7 @@ class StoreCompactor {
     // End of the cooldown after a full compaction. The cooldown is four times as long as that
     // compaction took.
     Clock::time_point cooldown_ends_at;
-    DeadBytes estimate;
+    DeadBytesEstimate dead_bytes_estimate;
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
     // may have freed nothing.
     bool was_flushed = true;
@@ -154,17 +154,17 @@ class StoreCompactor {
 
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
   [[nodiscard]] GroupProgress& progress_of(const StoreGroup& group) {
-    return progress_[group.id.value];
+    return progress_by_group_[group.id.value];
   }
   // Returns a RocksDB counter divided by the number of shards. This estimates one shard's share,
   // because RocksDB has one counter for all column families.
-  [[nodiscard]] std::uint64_t counter_per_shard(rocksdb::Tickers counter) const {
-    return database_.ticker(counter) / database_.shard_count();
+  [[nodiscard]] std::uint64_t ticker_count_per_shard(rocksdb::Tickers counter) const {
+    return database_.ticker_count(counter) / database_.shard_count();
   }
-  [[nodiscard]] CompactionPicker picker_for(const StoreGeneration& generation) const {
+  [[nodiscard]] CompactionPicker picker_for(const DataGeneration& generation) const {
     rocksdb::ColumnFamilyMetaData tables;
-    db().GetColumnFamilyMetaData(&generation.family(), &tables);
-    return {std::move(tables), database_.space().max_compaction_bytes()};
+    db().GetColumnFamilyMetaData(&generation.column_family(), &tables);
+    return {std::move(tables), database_.disk_space().max_compaction_bytes()};
   }
 
   // ---- Steps
@@ -172,30 +172,30 @@ class StoreCompactor {
   // Runs one step of leveled compaction if `group` needs one, and returns whether a step ran.
   // Nearly every lookup probes all level-0 tables. So level 0 is merged early if the data is small,
   // or once lookups have wasted as much time as the merge would take.
-  bool compact_levels(StoreGroup& group) {
+  bool try_leveled_compaction(StoreGroup& group) {
     constexpr std::size_t kMinTablesToMerge = 4;
-    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
+    const std::shared_ptr<const DataGeneration> generation = group.data.current();
     const CompactionPicker picker = picker_for(*generation);
     if (const auto step = picker.next_step()) return run_step(*generation, *step);
-    const std::uint64_t misses = counter_per_shard(rocksdb::BLOOM_FILTER_USEFUL);
+    const std::uint64_t misses = ticker_count_per_shard(rocksdb::BLOOM_FILTER_USEFUL);
     std::uint64_t& baseline_misses = progress_of(group).baseline_filter_misses;
-    if (picker.level_0_tables() < kMinTablesToMerge) {
+    if (picker.level_0_table_count() < kMinTablesToMerge) {
       baseline_misses = misses;
       return false;
     }
-    const CompactionStep step = picker.merge_level_0();
-    const bool is_small =
-        picker.size_bytes() <= database_.options().small_data_size_bytes / database_.shard_count();
-    if (!is_small && misses <= baseline_misses + step.size_bytes / kBytesPerFilterMiss)
+    const CompactionStep step = picker.pick_level_0_merge();
+    const bool is_small = picker.total_table_bytes() <=
+                          database_.options().small_data_size_bytes / database_.shard_count();
+    if (!is_small && misses <= baseline_misses + step.input_bytes / kFilterMissCostBytes)
       return false;
     baseline_misses = misses;
     return run_step(*generation, step);
   }
 
   void begin_full_compaction(StoreGroup& group) {
-    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-    progress_of(group).was_flushed = database_.flush_if_room({&generation->family()});
-    progress_of(group).full_compaction = picker_for(*generation).begin_full_compaction();
+    const std::shared_ptr<const DataGeneration> generation = group.data.current();
+    progress_of(group).was_flushed = database_.try_flush_memtables({&generation->column_family()});
+    progress_of(group).full_compaction = picker_for(*generation).plan_full_compaction();
     progress_of(group).full_compaction_started_at = Clock::now();
   }
   // Runs the next step of the group's full compaction. If no step is left, ends the compaction and
@@ -203,30 +203,31 @@ class StoreCompactor {
   bool continue_full_compaction(StoreGroup& group) {
     GroupProgress& progress = progress_of(group);
     if (!progress.full_compaction) return false;
-    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
+    const std::shared_ptr<const DataGeneration> generation = group.data.current();
     if (const auto step = picker_for(*generation).next_step(*progress.full_compaction))
       return run_step(*generation, *step);
     progress.full_compaction.reset();
     progress.cooldown_ends_at =
         Clock::now() + 4 * (Clock::now() - progress.full_compaction_started_at);
-    progress.baseline_skipped_rows = counter_per_shard(rocksdb::NUMBER_ITER_SKIP);
-    estimate(group);
+    progress.baseline_skipped_rows = ticker_count_per_shard(rocksdb::NUMBER_ITER_SKIP);
+    update_dead_bytes_estimate(group);
     return false;
   }
 
   // Runs one compaction step. Returns false and sets last_error_ if the step can't start or fails.
   // Disk errors are also reported by the database's listener.
-  bool run_step(const StoreGeneration& generation, const CompactionStep& step) {
-    const DiskSpace& space = database_.space();
+  bool run_step(const DataGeneration& generation, const CompactionStep& step) {
+    const DiskSpace& space = database_.disk_space();
     if (is_stopping_) {
       last_error_ = kStoppingMessage;
-    } else if (step.size_bytes > space.free_bytes() / 4 * 3) {
-      last_error_ = "its next step needs " + std::to_string((step.size_bytes / 3 * 4 >> 20) + 1) +
+    } else if (step.input_bytes > space.free_bytes() / 4 * 3) {
+      last_error_ = "its next step needs " + std::to_string((step.input_bytes / 3 * 4 >> 20) + 1) +
                     " MB of free disk space; free some space, or enlarge the disk";
-    } else if (space.is_nearly_low() && has_checkpoint_()) {
+    } else if (space.is_below_twice_reserve() && has_checkpoint_()) {
       last_error_ = "the disk is nearly full, and a snapshot keeps the old files; try again later";
     } else {
-      const rocksdb::Status status = database_.compact(generation.family(), step, table_bytes());
+      const rocksdb::Status status = database_.run_compaction_step(generation.column_family(), step,
+                                                                   target_table_size_bytes());
       if (status.ok()) return true;
       last_error_ = status.ToString();
     }
@@ -234,7 +235,7 @@ class StoreCompactor {
   }
   // Returns the target size of a compaction's output tables. Small tables keep later compactions
   // small, but each table needs a file descriptor.
-  [[nodiscard]] std::uint64_t table_bytes() const {
+  [[nodiscard]] std::uint64_t target_table_size_bytes() const {
     std::uint64_t size_bytes = 0;
     for (const StoreGroup& group : groups_) size_bytes += group.size_bytes;
     return std::clamp<std::uint64_t>(size_bytes / 128, 8 << 20, 64 << 20);
@@ -243,33 +244,35 @@ class StoreCompactor {
   // ---- Dead bytes
 
   // Updates the estimate of the group's dead (deleted or overwritten) bytes.
-  void estimate(StoreGroup& group) {
-    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-    const DeadBytes found = estimate_dead_bytes(
-        db(), generation->family(), database_.families_of(group.id).dead_databases->numbers());
-    progress_of(group).estimate = found;
+  void update_dead_bytes_estimate(StoreGroup& group) {
+    const std::shared_ptr<const DataGeneration> generation = group.data.current();
+    const DeadBytesEstimate found =
+        estimate_dead_bytes(db(), generation->column_family(),
+                            database_.families_of(group.id).dead_databases->database_numbers());
+    progress_of(group).dead_bytes_estimate = found;
     group.dead_bytes = found.dead_bytes;
   }
   // Estimates the dead (deleted or overwritten) bytes of all groups, and starts full compactions
   // where needed. It schedules its next run so that estimating takes about 1 % of the time, or 10 %
   // while disk space is low. Estimating continues for a while after the last write, because
   // memtable flushes and FLUSHDB take effect with a delay.
-  void estimate_all_groups() {
+  void schedule_full_compactions() {
     constexpr std::chrono::seconds kMaxEstimateInterval{20};
     constexpr std::chrono::seconds kIdleDelay{5};
     const Clock::time_point began = Clock::now();
     const std::uint64_t sequence = db().GetLatestSequenceNumber();
     if (std::exchange(last_seen_sequence_, sequence) != sequence) last_data_change_at_ = began;
     for (StoreGroup& group : groups_) {
-      if (database_.families_of(group.id).dead_databases->is_held()) last_data_change_at_ = began;
+      if (database_.families_of(group.id).dead_databases->is_cleanup_paused())
+        last_data_change_at_ = began;
     }
     if (last_estimate_at_ < last_data_change_at_ + 2 * kIdleDelay) {
       last_estimate_at_ = began;
       for (StoreGroup& group : groups_) {
-        if (group.id != kSystemGroup && !is_stopping_) estimate(group);
+        if (group.id != kSystemGroup && !is_stopping_) update_dead_bytes_estimate(group);
       }
     }
-    const int factor = database_.space().is_low() ? 10 : 100;
+    const int factor = database_.disk_space().is_below_reserve() ? 10 : 100;
     next_estimate_at_ = Clock::now() + std::min<Clock::duration>(factor * (Clock::now() - began),
                                                                  kMaxEstimateInterval);
     for (StoreGroup& group : groups_) {
@@ -286,10 +289,11 @@ class StoreCompactor {
     constexpr std::uint64_t kToleratedDeadBytes = 128 << 20;
     constexpr std::uint64_t kMinTombstonesToRemove = 10'000;
     const GroupProgress& progress = progress_of(group);
-    if (progress.full_compaction || database_.families_of(group.id).dead_databases->is_held())
+    if (progress.full_compaction ||
+        database_.families_of(group.id).dead_databases->is_cleanup_paused())
       return false;
-    const DeadBytes& found = progress.estimate;
-    const DiskSpace& space = database_.space();
+    const DeadBytesEstimate& found = progress.dead_bytes_estimate;
+    const DiskSpace& space = database_.disk_space();
     const std::uint64_t free_bytes = space.free_bytes() / database_.shard_count();
     const std::uint64_t tolerated_bytes =
         std::min(kToleratedDeadBytes / database_.shard_count(), free_bytes / 32);
@@ -300,10 +304,11 @@ class StoreCompactor {
     if (found.dead_bytes + found.unsampled_bytes > allowed_bytes)
       return progress.was_flushed || Clock::now() >= progress.cooldown_ends_at;
     if (Clock::now() < progress.cooldown_ends_at) return false;
-    if (space.is_low()) return found.tombstones != 0 || found.dead_bytes != 0;
-    const std::uint64_t cost_rows = 4 * found.tombstones + found.table_bytes / kBytesPerSkippedRow;
-    return found.tombstones >= kMinTombstonesToRemove &&
-           counter_per_shard(rocksdb::NUMBER_ITER_SKIP) >
+    if (space.is_below_reserve()) return found.tombstone_count != 0 || found.dead_bytes != 0;
+    const std::uint64_t cost_rows =
+        4 * found.tombstone_count + found.table_bytes / kSkippedRowCostBytes;
+    return found.tombstone_count >= kMinTombstonesToRemove &&
+           ticker_count_per_shard(rocksdb::NUMBER_ITER_SKIP) >
                progress.baseline_skipped_rows + cost_rows;
   }
 
@@ -311,9 +316,9 @@ class StoreCompactor {
 
   void begin_requested_compactions() {
     {
-      const std::lock_guard lock(mutex_);
-      if (running_request_count_ != 0 || requests_.empty()) return;
-      running_request_count_ = requests_.size();
+      const std::lock_guard lock(requests_mutex_);
+      if (running_request_count_ != 0 || compact_all_requests_.empty()) return;
+      running_request_count_ = compact_all_requests_.size();
     }
     for (StoreGroup& group : groups_) {
       if (group.id != kSystemGroup) begin_full_compaction(group);
@@ -322,15 +327,15 @@ class StoreCompactor {
   // Answers the running compact_all() requests: with success if `is_complete`, else with the last
   // error.
   void end_requested_compactions(bool is_complete) {
-    const std::lock_guard lock(mutex_);
+    const std::lock_guard lock(requests_mutex_);
     complete_requests(std::exchange(running_request_count_, 0),
                       is_complete ? Result<void>{} : Error{last_error_});
   }
-  // Completes the `count` oldest compact_all() requests with `result`. The caller holds mutex_.
+  // Completes the `count` oldest compact_all() requests with `result`. The caller holds requests_mutex_.
   void complete_requests(std::size_t count, const Result<void>& result) {
-    for (; count != 0 && !requests_.empty(); --count) {
-      requests_.front()(result);
-      requests_.erase(requests_.begin());
+    for (; count != 0 && !compact_all_requests_.empty(); --count) {
+      compact_all_requests_.front()(result);
+      compact_all_requests_.erase(compact_all_requests_.begin());
     }
   }
 
@@ -339,19 +344,19 @@ class StoreCompactor {
   const std::function<bool()> has_checkpoint_;
 
   // Only the compaction thread uses these members.
-  std::array<GroupProgress, kMaxGroups> progress_;
+  std::array<GroupProgress, kMaxGroups> progress_by_group_;
   std::string last_error_;
-  // The number of compact_all() requests, at the front of `requests_`, that are being served.
+  // The number of compact_all() requests, at the front of `compact_all_requests_`, that are being served.
   std::size_t running_request_count_ = 0;
   std::uint64_t last_seen_sequence_ =
-      0;  // latest RocksDB sequence number that estimate_all_groups() has seen
+      0;  // latest RocksDB sequence number that schedule_full_compactions() has seen
   Clock::time_point last_data_change_at_;
   Clock::time_point last_estimate_at_;
   Clock::time_point next_estimate_at_;
 
-  std::mutex mutex_;  // guards requests_
+  std::mutex requests_mutex_;  // guards compact_all_requests_
   // Callbacks of pending compact_all() calls; bounded by the number of client requests.
-  std::vector<Done> requests_;
+  std::vector<DoneCallback> compact_all_requests_;
   std::atomic<bool> is_stopping_{false};
   Wakeup wakeup_;
   std::thread thread_;

@@ -66,7 +66,7 @@ class DataDir {
     }
     // Restrict access to the subdirectories too. The data directory itself may be the root of a
     // volume that another user owns, so that its permissions can't be changed.
-    for (const std::string& each : {dir->path(), dir->database(), dir->snapshots()}) {
+    for (const std::string& each : {dir->path(), dir->rocksdb_path(), dir->snapshots_path()}) {
       store_detail::restrict_to_owner(env, each);
     }
     return dir;
@@ -97,11 +97,11 @@ class DataDir {
 
   [[nodiscard]] const std::string& path() const { return path_; }
   // These return the paths of the files and subdirectories in the data directory.
-  [[nodiscard]] std::string database() const { return path_ + "/rocksdb"; }
-  [[nodiscard]] std::string durable_mark() const { return path_ + "/durable-mark"; }
-  [[nodiscard]] std::string snapshots() const { return path_ + "/snapshots"; }
+  [[nodiscard]] std::string rocksdb_path() const { return path_ + "/rocksdb"; }
+  [[nodiscard]] std::string synced_sequence_file_path() const { return path_ + "/durable-mark"; }
+  [[nodiscard]] std::string snapshots_path() const { return path_ + "/snapshots"; }
   // Marks the directory as unusable. Every later open() fails with an error that contains `why`.
-  [[nodiscard]] Result<void> reject(const std::string& why) const {
+  [[nodiscard]] Result<void> mark_unusable(const std::string& why) const {
     const std::string file = path_ + "/rejected";
     rocksdb::Status status = rocksdb::WriteStringToFile(env_, why, file, /*should_sync=*/true);
     if (status.ok()) status = store_detail::sync_directory(*env_, path_);
@@ -110,14 +110,18 @@ class DataDir {
   }
   // Creates the marker file `removed`, which says that the node was removed from its cluster. The
   // file only tells the operator's scripts that they may delete the directory.
-  void mark_removed() const {
+  void create_removed_marker() const {
     rocksdb::WriteStringToFile(env_, "this node was removed from its cluster\n", path_ + "/removed")
         .PermitUncheckedError();
   }
-  // Deletes the marker file that mark_removed() has created.
-  void unmark_removed() const { env_->DeleteFile(path_ + "/removed").PermitUncheckedError(); }
+  // Deletes the marker file that create_removed_marker() has created.
+  void delete_removed_marker() const {
+    env_->DeleteFile(path_ + "/removed").PermitUncheckedError();
+  }
   // Returns whether the directory contains a RocksDB database, even a partly initialized one.
-  [[nodiscard]] bool has_database() const { return env_->FileExists(database() + "/CURRENT").ok(); }
+  [[nodiscard]] bool has_database() const {
+    return env_->FileExists(rocksdb_path() + "/CURRENT").ok();
+  }
 
  private:
   static constexpr std::array<std::string_view, 7> kKnownFileNames{
@@ -153,7 +157,7 @@ class DataDir {
     if (status.ok()) return {};
     return Error{"the data directory " + path_ + " can't be created: " + status.ToString()};
   }
-  // Returns an error if the directory is unreadable, was marked by reject(), or has unknown files
+  // Returns an error if the directory is unreadable, was marked by mark_unusable(), or has unknown files
   // instead of a node's data.
   [[nodiscard]] Result<void> check_contents() {
     bool is_directory = false;
@@ -174,7 +178,7 @@ class DataDir {
     const auto has = [&names](std::string_view name) {
       return std::find(names.begin(), names.end(), name) != names.end();
     };
-    if (has("rejected")) return rejection_error();
+    if (has("rejected")) return marked_unusable_error();
     if (has("rocksdb") || has("durable-mark")) return {};
     for (const std::string& name : names) {
       if (name == "." || name == "..") continue;
@@ -187,7 +191,7 @@ class DataDir {
   }
   // Returns the error for a data directory that was marked as unusable. The reason is read from the
   // file "rejected".
-  [[nodiscard]] Error rejection_error() const {
+  [[nodiscard]] Error marked_unusable_error() const {
     std::string why;
     const rocksdb::Status status = rocksdb::ReadFileToString(env_, path_ + "/rejected", &why);
     return Error{path_ + " can't be used: " + (status.ok() ? why : status.ToString())};
@@ -212,8 +216,8 @@ class DataDir {
   // Creates the directory `rocksdb` durably. RocksDB would create it without syncing the parent, so
   // a power failure could remove it.
   [[nodiscard]] Result<void> create_database_directory() {
-    if (env_->FileExists(database()).ok()) return {};
-    return create_synced_directory(database());
+    if (env_->FileExists(rocksdb_path()).ok()) return {};
+    return create_synced_directory(rocksdb_path());
   }
 
   rocksdb::Env* env_;

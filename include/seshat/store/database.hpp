@@ -8,7 +8,7 @@
 // If open() returns an Error, the directory is unchanged.
 //
 // Threads: open() and the destructor: one owner. Afterwards only groups are added, and RocksDB
-//          may be used by any thread; mark() by one thread at a time.
+//          may be used by any thread; synced_sequence_file() by one thread at a time.
 #ifndef SESHAT_STORE_DATABASE_HPP
 #define SESHAT_STORE_DATABASE_HPP
 
@@ -61,29 +61,29 @@ class StoreDatabase {
  public:
   static constexpr const char* kIdentityKey = "identity";
   // The column families that belong to no single group.
-  static constexpr std::array<store_detail::Family, 3> kSharedFamilies{
+  static constexpr std::array<store_detail::ColumnFamilyIndex, 3> kSharedColumnFamilies{
       store_detail::kDefault, store_detail::kSystemState, store_detail::kDataState};
 
   // The column families of one Raft group, with their options and compaction filter inputs.
-  struct GroupFamilies {
+  struct GroupColumnFamilies {
     rocksdb::ColumnFamilyHandle* log = nullptr;
-    // The column family with the state machine's data; null once take_generation() has taken it.
+    // The column family with the state machine's data; null once release_data_family() has taken it.
     rocksdb::ColumnFamilyHandle* rows = nullptr;
     rocksdb::ColumnFamilyOptions log_options;
     rocksdb::ColumnFamilyOptions rows_options;
     // The next two members tell the compaction filters which log rows and data rows to drop. Any
     // thread may use these members.
-    std::shared_ptr<LogFloor> floor = std::make_shared<LogFloor>();
-    std::shared_ptr<DeadDatabases> dead_databases = std::make_shared<DeadDatabases>();
+    std::shared_ptr<LogLowWatermark> log_low_watermark = std::make_shared<LogLowWatermark>();
+    std::shared_ptr<DeadDatabaseTracker> dead_databases = std::make_shared<DeadDatabaseTracker>();
   };
 
   // A callback for errors in RocksDB's background threads (flush, compaction).
   using OnFailure = std::function<void(const std::string&)>;
 
   explicit StoreDatabase(StoreOptions options) : options_(std::move(options)) {
-    if (options_.env == nullptr) real_env_ = env_with_file_cache();
+    if (options_.env == nullptr) real_env_ = env_with_nonblocking_reads();
     if (options_.env == nullptr) options_.env = real_env_.get();
-    block_cache_ = store_detail::block_cache(options_);
+    block_cache_ = store_detail::make_block_cache(options_);
   }
   StoreDatabase(const StoreDatabase&) = delete;
   StoreDatabase& operator=(const StoreDatabase&) = delete;
@@ -97,19 +97,21 @@ class StoreDatabase {
   [[nodiscard]] const StoreOptions& options() const { return options_; }
   [[nodiscard]] rocksdb::Cache& block_cache() const { return *block_cache_; }
   // Returns the data directory: as configured before open(), and as an absolute path afterwards.
-  [[nodiscard]] const std::string& path() const { return dir_ ? dir_->path() : options_.data_dir; }
-  // Returns the ReadFrom mode for lookups that must not wait for the disk.
-  [[nodiscard]] ReadFrom nonblocking_read_mode() const {
-    return real_env_ != nullptr ? ReadFrom::kFileCache : ReadFrom::kMemory;
+  [[nodiscard]] const std::string& path() const {
+    return data_dir_ ? data_dir_->path() : options_.data_dir;
   }
-  [[nodiscard]] const DataDir& dir() const { return *dir_; }
+  // Returns the ReadTier mode for lookups that must not wait for the disk.
+  [[nodiscard]] ReadTier nonblocking_read_mode() const {
+    return real_env_ != nullptr ? ReadTier::kFileCache : ReadTier::kMemory;
+  }
+  [[nodiscard]] const DataDir& data_dir() const { return *data_dir_; }
   [[nodiscard]] bool is_open() const { return db_ != nullptr; }
   [[nodiscard]] rocksdb::DB& db() const { return *db_; }
   // Returns the durable mark, a file that records how much of RocksDB's WAL was synced.
-  [[nodiscard]] DurableMark& mark() { return *durable_mark_; }
-  [[nodiscard]] DiskSpace& space() const { return *disk_space_; }
+  [[nodiscard]] SyncedSequenceFile& synced_sequence_file() { return *synced_sequence_file_; }
+  [[nodiscard]] DiskSpace& disk_space() const { return *disk_space_; }
   // Returns one of RocksDB's counters.
-  [[nodiscard]] std::uint64_t ticker(rocksdb::Tickers counter) const {
+  [[nodiscard]] std::uint64_t ticker_count(rocksdb::Tickers counter) const {
     return db_options_.statistics->getTickerCount(counter);
   }
   [[nodiscard]] const NodeIdentity& identity() const { return identity_; }
@@ -123,49 +125,50 @@ class StoreDatabase {
   [[nodiscard]] std::size_t shard_count() const { return shard_count_; }
   void set_shard_count(std::size_t shard_count) { shard_count_ = shard_count; }
   // Returns whether the database has the column families of `group`.
-  [[nodiscard]] bool has(GroupId group) const {
+  [[nodiscard]] bool has_group(GroupId group) const {
     return (present_groups_mask_ >> group.value & 1) != 0;
   }
-  [[nodiscard]] const GroupFamilies& families_of(GroupId group) const {
-    return *groups_.at(group.value);
+  [[nodiscard]] const GroupColumnFamilies& families_of(GroupId group) const {
+    return *families_by_group_.at(group.value);
   }
   // Creates the column families of the groups in `missing`. Blocks on the disk. Only one thread may
   // call it at a time.
   [[nodiscard]] Result<void> create_groups(const std::vector<GroupId>& missing);
-  // Returns the handle of `family`, which must be listed in kSharedFamilies.
-  [[nodiscard]] rocksdb::ColumnFamilyHandle& family(store_detail::Family family) const {
+  // Returns the handle of `family`, which must be listed in kSharedColumnFamilies.
+  [[nodiscard]] rocksdb::ColumnFamilyHandle& shared_family(
+      store_detail::ColumnFamilyIndex family) const {
     return *shared_families_[family];
   }
   // Returns the column families that installing a snapshot never replaces: all except those with
   // state machine data.
-  [[nodiscard]] std::vector<rocksdb::ColumnFamilyHandle*> fixed_families() const {
+  [[nodiscard]] std::vector<rocksdb::ColumnFamilyHandle*> permanent_families() const {
     std::vector<rocksdb::ColumnFamilyHandle*> families;
-    families.reserve(kSharedFamilies.size() + groups_.size());
-    for (const store_detail::Family family : kSharedFamilies)
+    families.reserve(kSharedColumnFamilies.size() + families_by_group_.size());
+    for (const store_detail::ColumnFamilyIndex family : kSharedColumnFamilies)
       families.push_back(shared_families_[family]);
-    for (const auto& [id, group] : groups()) families.push_back(group.log);
+    for (const auto& [id, group] : list_group_families()) families.push_back(group.log);
     return families;
   }
   // Returns the total size of the tables and memtables of `family`.
-  [[nodiscard]] std::uint64_t size_bytes(rocksdb::ColumnFamilyHandle& family) const;
+  [[nodiscard]] std::uint64_t family_size_bytes(rocksdb::ColumnFamilyHandle& family) const;
   // Fills `measured` with RocksDB's statistics and the total size of `families`. It also speeds up
   // the deletion of obsolete files while disk space is short, so call it regularly.
-  void measure(const std::vector<rocksdb::ColumnFamilyHandle*>& families,
-               StoreMeasurements& measured) const;
+  void collect_measurements(const std::vector<rocksdb::ColumnFamilyHandle*>& families,
+                            StoreMeasurements& measured) const;
   // Returns the column family with the current data of `group`, and passes its ownership to the
   // caller. Call it once for each group, and destroy the handle before the database.
-  [[nodiscard]] rocksdb::ColumnFamilyHandle* take_generation(GroupId group) {
-    return std::exchange(groups_.at(group.value)->rows, nullptr);
+  [[nodiscard]] rocksdb::ColumnFamilyHandle* release_data_family(GroupId group) {
+    return std::exchange(families_by_group_.at(group.value)->rows, nullptr);
   }
   // Creates an empty column family that can later replace the current data of `group` (a new
   // generation). Blocks on the disk. Any thread may call it.
-  [[nodiscard]] Result<rocksdb::ColumnFamilyHandle*> make_generation(GroupId group);
+  [[nodiscard]] Result<rocksdb::ColumnFamilyHandle*> create_data_family(GroupId group);
   // Writes `batch` to RocksDB. Any thread may call it. It waits while a column family is created or
   // dropped, because with unordered_write RocksDB looks up a batch's families without a lock.
   [[nodiscard]] rocksdb::Status write(const rocksdb::WriteOptions& options,
                                       rocksdb::WriteBatch& batch) {
-    disk_space_->note_written(batch.GetDataSize());
-    const std::shared_lock lock(families_mutex_);
+    disk_space_->record_bytes_written(batch.GetDataSize());
+    const std::shared_lock lock(column_families_mutex_);
     return db_->Write(options, &batch);
   }
   // Returns whether a batch of `batch_bytes` would push the memtables far beyond their budget.
@@ -176,48 +179,50 @@ class StoreDatabase {
     return is_large && buffers.memory_usage() + batch_bytes > 2 * buffers.buffer_size();
   }
   // Runs one compaction step on the calling thread. Only one thread may call it at a time.
-  [[nodiscard]] rocksdb::Status compact(rocksdb::ColumnFamilyHandle& family,
-                                        const CompactionStep& step, std::uint64_t table_bytes) {
+  [[nodiscard]] rocksdb::Status run_compaction_step(rocksdb::ColumnFamilyHandle& family,
+                                                    const CompactionStep& step,
+                                                    std::uint64_t table_bytes) {
     rocksdb::CompactionOptions options;
-    options.compression = store_detail::compression();
+    options.compression = store_detail::preferred_compression();
     options.output_file_size_limit = table_bytes;
-    split_keys_->set(step.split_keys);
-    disk_space_->set_compaction_input(step.size_bytes);
-    store_detail::adjust_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
-    rocksdb::Status status = db_->CompactFiles(options, &family, step.tables, step.output_level);
-    disk_space_->set_compaction_input(0);
+    partitioner_factory_->set_split_keys(step.split_keys);
+    disk_space_->set_compaction_input_bytes(step.input_bytes);
+    store_detail::adjust_file_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
+    rocksdb::Status status =
+        db_->CompactFiles(options, &family, step.input_tables, step.output_level);
+    disk_space_->set_compaction_input_bytes(0);
     ++compaction_step_count_;
     return status;
   }
   // Flushes the memtables of `families` and waits for the flush. Returns false, without flushing,
   // if the flush could fill the disk. Errors go to the OnFailure callback. Any thread may call it.
-  bool flush_if_room(const std::vector<rocksdb::ColumnFamilyHandle*>& families) {
+  bool try_flush_memtables(const std::vector<rocksdb::ColumnFamilyHandle*>& families) {
     if (disk_space_->free_bytes() / 2 <= db_options_.write_buffer_manager->memory_usage())
       return false;
     db_->Flush(rocksdb::FlushOptions(), families).PermitUncheckedError();
     return true;
   }
   // Drops a column family, and ignores any error.
-  void drop(rocksdb::ColumnFamilyHandle& family) {
-    const std::unique_lock lock(families_mutex_);
+  void drop_column_family(rocksdb::ColumnFamilyHandle& family) {
+    const std::unique_lock lock(column_families_mutex_);
     db_->DropColumnFamily(&family).PermitUncheckedError();
   }
   // Returns true if no group has a log, a vote or applied entries. Call it before
-  // take_generation().
+  // release_data_family().
   [[nodiscard]] bool has_no_group_data() const;
 
   // Returns the error "<data directory> can't be used: <why>".
-  [[nodiscard]] Error unusable_error(const std::string& why) const {
+  [[nodiscard]] Error unusable_data_dir_error(const std::string& why) const {
     return Error{path() + " can't be used: " + why};
   }
   // Marks the data directory as unusable. Returns `why`, followed by advice for the operator.
-  [[nodiscard]] std::string reject(const std::string& why) {
-    const std::string text = why + ". " + rebuild_advice(path());
-    const Result<void> rejected = dir().reject(text);
+  [[nodiscard]] std::string mark_data_dir_unusable(const std::string& why) {
+    const std::string text = why + ". " + node_rebuild_instructions(path());
+    const Result<void> rejected = data_dir().mark_unusable(text);
     return rejected ? text : text + ". Do not start it before: " + rejected.error().text;
   }
   // Returns instructions for the operator on how to replace the unusable data directory `path`.
-  [[nodiscard]] static std::string rebuild_advice(const std::string& path) {
+  [[nodiscard]] static std::string node_rebuild_instructions(const std::string& path) {
     return "Move " + path +
            " away, remove the node from its cluster (seshat leave and its id), start it with an "
            "empty directory, and let it join again (seshat join): it copies everything from its "
@@ -226,9 +231,9 @@ class StoreDatabase {
 
  private:
   // Handles RocksDB's background events: reports errors and tracks compactions.
-  class Listener final : public rocksdb::EventListener {
+  class BackgroundEventListener final : public rocksdb::EventListener {
    public:
-    Listener(OnFailure on_failure, DiskSpace& space)
+    BackgroundEventListener(OnFailure on_failure, DiskSpace& space)
         : on_failure_(std::move(on_failure)), disk_space_(space) {}
     void OnBackgroundError(rocksdb::BackgroundErrorReason, rocksdb::Status* error) override {
       // Ignore follow-up errors: the thread that hit the original error reports it.
@@ -245,44 +250,46 @@ class StoreDatabase {
       lower_thread_priority();
     }
     void OnCompactionCompleted(rocksdb::DB*, const rocksdb::CompactionJobInfo&) override {
-      ++compactions_;
+      ++compaction_count_;
     }
     void OnTableFileCreated(const rocksdb::TableFileCreationInfo& table) override {
       if (table.reason == rocksdb::TableFileCreationReason::kCompaction)
-        disk_space_.add_compaction_output(table.file_size);
+        disk_space_.add_compaction_output_bytes(table.file_size);
     }
-    [[nodiscard]] std::uint64_t compactions() const { return compactions_; }
+    [[nodiscard]] std::uint64_t compaction_count() const { return compaction_count_; }
 
    private:
     OnFailure on_failure_;
     DiskSpace& disk_space_;
-    std::atomic<std::uint64_t> compactions_{0};
+    std::atomic<std::uint64_t> compaction_count_{0};
   };
 
-  GroupFamilies& add_group(GroupId id);
-  [[nodiscard]] std::vector<std::pair<GroupId, GroupFamilies&>> groups() const {
-    std::vector<std::pair<GroupId, GroupFamilies&>> groups;
+  GroupColumnFamilies& add_group(GroupId id);
+  [[nodiscard]] std::vector<std::pair<GroupId, GroupColumnFamilies&>> list_group_families() const {
+    std::vector<std::pair<GroupId, GroupColumnFamilies&>> groups;
     for (GroupId id; id.value < kMaxGroups; ++id.value) {
-      if (has(id)) groups.emplace_back(id, *groups_[id.value]);
+      if (has_group(id)) groups.emplace_back(id, *families_by_group_[id.value]);
     }
     return groups;
   }
   // Opens the data directory, and creates it if needed, unless the store is read-only.
-  [[nodiscard]] Result<void> open_dir();
+  [[nodiscard]] Result<void> open_data_dir();
   // Returns the column families to open, each with its options.
-  [[nodiscard]] Result<std::vector<rocksdb::ColumnFamilyDescriptor>> find_families();
+  [[nodiscard]] Result<std::vector<rocksdb::ColumnFamilyDescriptor>> list_family_descriptors();
   // Checks that no synced data is missing, without changing anything.
   [[nodiscard]] Result<void> check_synced_data() {
-    if (durable_mark_->sequence() == 0)
+    if (synced_sequence_file_->sequence() == 0)
       return {};  // nothing was ever synced: a new or incomplete directory
-    if (!dir_->has_database()) return missing_data_error(0, dir_->database() + "/CURRENT");
-    const auto families = find_families();
+    if (!data_dir_->has_database())
+      return missing_data_error(0, data_dir_->rocksdb_path() + "/CURRENT");
+    const auto families = list_family_descriptors();
     if (!families) return families.error();
-    const Result<WalCheckResult> wal_check = examine_wal(db_options_, dir_->database(), *families);
-    if (!wal_check) return unusable_error(wal_check.error().text);
-    if (wal_check->sequence < durable_mark_->sequence())
-      return missing_data_error(wal_check->sequence, wal_check->file);
-    wal_continuity_.expect_start_after(wal_check->flushed_sequence);
+    const Result<WalCheckResult> wal_check =
+        check_wal_for_gaps(db_options_, data_dir_->rocksdb_path(), *families);
+    if (!wal_check) return unusable_data_dir_error(wal_check.error().text);
+    if (wal_check->last_intact_sequence < synced_sequence_file_->sequence())
+      return missing_data_error(wal_check->last_intact_sequence, wal_check->last_good_file);
+    wal_gap_detector_.set_flushed_sequence(wal_check->flushed_sequence);
     return {};
   }
   [[nodiscard]] Result<void> open_rocksdb();
@@ -290,7 +297,7 @@ class StoreDatabase {
   // orphaned data column families.
   [[nodiscard]] Result<void> assign_family_handles();
   // Removes the column family `name` from `unassigned_handles_`, and returns its handle or null.
-  [[nodiscard]] rocksdb::ColumnFamilyHandle* take_handle(const std::string& name) {
+  [[nodiscard]] rocksdb::ColumnFamilyHandle* take_family_handle(const std::string& name) {
     const auto found = std::find_if(unassigned_handles_.begin(), unassigned_handles_.end(),
                                     [&](const auto* handle) { return handle->GetName() == name; });
     if (found == unassigned_handles_.end()) return nullptr;
@@ -299,31 +306,33 @@ class StoreDatabase {
     return handle;
   }
   // Drops the unused data column families that a crash during a snapshot installation left behind.
-  [[nodiscard]] Result<void> drop_orphaned_generations() {
+  [[nodiscard]] Result<void> drop_orphaned_data_families() {
     if (options_.read_only) return {};
     for (rocksdb::ColumnFamilyHandle* handle : unassigned_handles_) {
       const rocksdb::Status status = db_->DropColumnFamily(handle);
       if (!status.ok())
-        return unusable_error(handle->GetName() + " can't be dropped: " + status.ToString());
+        return unusable_data_dir_error(handle->GetName() +
+                                       " can't be dropped: " + status.ToString());
     }
     return {};
   }
   [[nodiscard]] Result<void> load_or_create_identity();
   // Creates and stores the node's identity in a new database. The identity includes a random number
   // (the incarnation) that distinguishes this data directory from others with the same node id.
-  [[nodiscard]] Result<void> make_identity() {
+  [[nodiscard]] Result<void> create_identity() {
     if (db_->GetLatestSequenceNumber() != 0)
-      return unusable_error("it contains data, but no node id");
+      return unusable_data_dir_error("it contains data, but no node id");
     identity_.id = options_.node_id;
     identity_.origin = options_.origin;
     identity_.written_by = kVersion;
     identity_.shards = options_.shards;
     while (identity_.incarnation == 0) identity_.incarnation = system_random();
     if (Result<void> written = write_identity(); !written) return written;
-    if (Result<void> advanced = durable_mark_->advance(db_->GetLatestSequenceNumber()); !advanced) {
+    if (Result<void> advanced = synced_sequence_file_->advance(db_->GetLatestSequenceNumber());
+        !advanced) {
       return advanced;
     }
-    return durable_mark_->sync();
+    return synced_sequence_file_->sync();
   }
   // Stores identity_ durably. No other thread writes yet, so the synced write blocks nobody.
   [[nodiscard]] Result<void> write_identity() {
@@ -331,48 +340,50 @@ class StoreDatabase {
     synced.sync = true;
     const rocksdb::Status status = db_->Put(synced, kIdentityKey, codec::encode(identity_));
     if (status.ok()) return {};
-    return unusable_error("it can't be written: " + status.ToString());
+    return unusable_data_dir_error("it can't be written: " + status.ToString());
   }
   // Returns the error for a disk that has lost synced data. `found` is the last sequence number
   // that is still there.
   [[nodiscard]] Error missing_data_error(std::uint64_t found, const std::string& file) const {
-    const std::string where = file.empty() ? dir_->database() : file;
-    return Error{"synced data is missing or damaged: " + dir_->durable_mark() +
-                 " says that all changes up to " + std::to_string(durable_mark_->sequence()) +
+    const std::string where = file.empty() ? data_dir_->rocksdb_path() : file;
+    return Error{"synced data is missing or damaged: " + data_dir_->synced_sequence_file_path() +
+                 " says that all changes up to " +
+                 std::to_string(synced_sequence_file_->sequence()) +
                  " are on disk, but only those up to " + std::to_string(found) + " are there (" +
                  where + "). The disk has lost synced data, which may include votes " +
-                 "and log entries of this node. " + rebuild_advice(path())};
+                 "and log entries of this node. " + node_rebuild_instructions(path())};
   }
 
   std::unique_ptr<rocksdb::Env> real_env_;  // null if a test supplies its own Env
   StoreOptions options_;
-  std::optional<DataDir> dir_;
+  std::optional<DataDir> data_dir_;
   // A file that records how far RocksDB was synced, so that the next start can detect lost data.
-  std::optional<DurableMark> durable_mark_;
+  std::optional<SyncedSequenceFile> synced_sequence_file_;
   std::unique_ptr<DiskSpace> disk_space_;
   // The keys at which a compaction starts a new output table.
-  std::shared_ptr<store_detail::SplitKeys> split_keys_ =
-      std::make_shared<store_detail::SplitKeys>();
+  std::shared_ptr<store_detail::KeyPartitionerFactory> partitioner_factory_ =
+      std::make_shared<store_detail::KeyPartitionerFactory>();
   std::atomic<std::uint64_t> compaction_step_count_{0};
-  WalContinuity wal_continuity_{WalContinuity::Mode::kReplay};  // must outlive db_
-  std::unique_ptr<rocksdb::Env> wal_env_;                       // must outlive db_
-  std::unique_ptr<rocksdb::Env> no_options_file_env_;           // wraps wal_env_
+  WalGapDetector wal_gap_detector_{WalGapDetector::Mode::kReplay};  // must outlive db_
+  std::unique_ptr<rocksdb::Env> wal_zero_fill_env_;                 // must outlive db_
+  std::unique_ptr<rocksdb::Env> no_options_file_env_;               // wraps wal_zero_fill_env_
   std::shared_ptr<rocksdb::Cache> block_cache_;
-  std::shared_ptr<Listener> listener_;
+  std::shared_ptr<BackgroundEventListener> listener_;
   rocksdb::DBOptions db_options_;
   std::unique_ptr<rocksdb::DB> db_;
   // Writes hold this mutex shared. Creating or dropping a column family holds it exclusively.
-  std::shared_mutex families_mutex_;
-  // Handles of the column families in kSharedFamilies, indexed by Family.
-  std::array<rocksdb::ColumnFamilyHandle*, store_detail::kFamilyNames.size()> shared_families_{};
-  std::array<std::unique_ptr<GroupFamilies>, kMaxGroups> groups_;
+  std::shared_mutex column_families_mutex_;
+  // Handles of the column families in kSharedColumnFamilies, indexed by Family.
+  std::array<rocksdb::ColumnFamilyHandle*, store_detail::kColumnFamilyNames.size()>
+      shared_families_{};
+  std::array<std::unique_ptr<GroupColumnFamilies>, kMaxGroups> families_by_group_;
   std::atomic<std::uint64_t> present_groups_mask_{
-      0};  // bit i is set once any thread may use groups_[i]
+      0};  // bit i is set once any thread may use families_by_group_[i]
   std::atomic<std::size_t> shard_count_{1};
   // The handles of opened column families that nothing has taken ownership of yet.
   std::vector<rocksdb::ColumnFamilyHandle*> unassigned_handles_;
   // The number in the name of the next data column family. All groups share this counter.
-  std::atomic<std::uint64_t> next_generation_{1};
+  std::atomic<std::uint64_t> next_generation_number_{1};
   NodeIdentity identity_;
 };
 
@@ -381,22 +392,24 @@ class StoreDatabase {
 // =================================================================================================
 
 inline Result<void> StoreDatabase::open(OnFailure on_failure) {
-  if (Result<void> result = open_dir(); !result) return result;
+  if (Result<void> result = open_data_dir(); !result) return result;
   db_options_ = store_detail::database_options(options_);
-  wal_env_ = env_with_wal_zero_fill(*options_.env);
-  db_options_.env = wal_env_.get();
+  wal_zero_fill_env_ = env_with_wal_zero_fill(*options_.env);
+  db_options_.env = wal_zero_fill_env_.get();
   no_options_file_env_ = store_detail::omit_options_file(db_options_);
   disk_space_ = std::make_unique<DiskSpace>(*options_.env, path(), options_.min_free_disk_mb << 20);
-  listener_ = std::make_shared<Listener>(std::move(on_failure), *disk_space_);
+  listener_ = std::make_shared<BackgroundEventListener>(std::move(on_failure), *disk_space_);
   db_options_.listeners.push_back(listener_);
   if (options_.read_only) db_options_.sst_file_manager.reset();  // the SstFileManager deletes files
   if (Result<void> checked = check_synced_data(); !checked) return checked;
-  const std::vector<std::string> empty_wals = find_empty_wals(*options_.env, dir_->database());
+  const std::vector<std::string> empty_wals =
+      find_empty_wals(*options_.env, data_dir_->rocksdb_path());
   if (Result<void> opened = open_rocksdb(); !opened) return opened;
   if (Result<void> result = load_or_create_identity(); !result) return result;
   if (options_.read_only) return {};
   for (const std::string& wal : empty_wals) options_.env->DeleteFile(wal).PermitUncheckedError();
-  for (rocksdb::ColumnFamilyHandle* family : fixed_families()) merge_small_tables(*db_, *family);
+  for (rocksdb::ColumnFamilyHandle* family : permanent_families())
+    merge_small_tables(*db_, *family);
   merge_small_tables(*db_, *families_of(kSystemGroup).rows);
   return {};
 }
@@ -405,7 +418,7 @@ inline void StoreDatabase::close() {
   if (db_ == nullptr) return;
   unassigned_handles_.insert(unassigned_handles_.end(), shared_families_.begin(),
                              shared_families_.end());
-  for (const auto& [id, group] : groups())
+  for (const auto& [id, group] : list_group_families())
     unassigned_handles_.insert(unassigned_handles_.end(), {group.log, group.rows});
   for (rocksdb::ColumnFamilyHandle* family : unassigned_handles_) {
     if (family != nullptr) db_->DestroyColumnFamilyHandle(family).PermitUncheckedError();
@@ -416,74 +429,79 @@ inline void StoreDatabase::close() {
   db_options_ = {};  // destroys the SstFileManager, which stops deleting files
 }
 
-inline Result<void> StoreDatabase::open_dir() {
+inline Result<void> StoreDatabase::open_data_dir() {
   Result<DataDir> dir = options_.read_only
                             ? DataDir::open_existing(*options_.env, options_.data_dir)
                             : DataDir::open(*options_.env, options_.data_dir);
   if (!dir) return dir.error();
-  dir_.emplace(std::move(*dir));
+  data_dir_.emplace(std::move(*dir));
   // The durable-mark file is created before the database. If only the database exists, the file was
   // lost.
-  if (dir_->has_database() && options_.env->FileExists(dir_->durable_mark()).IsNotFound()) {
-    return Error{dir_->durable_mark() + " is missing, so lost data in " + dir_->path() +
-                 " could not be detected. " + rebuild_advice(dir_->path())};
+  if (data_dir_->has_database() &&
+      options_.env->FileExists(data_dir_->synced_sequence_file_path()).IsNotFound()) {
+    return Error{data_dir_->synced_sequence_file_path() + " is missing, so lost data in " +
+                 data_dir_->path() + " could not be detected. " +
+                 node_rebuild_instructions(data_dir_->path())};
   }
-  Result<DurableMark> mark = DurableMark::open(*options_.env, dir_->durable_mark());
+  Result<SyncedSequenceFile> mark =
+      SyncedSequenceFile::open(*options_.env, data_dir_->synced_sequence_file_path());
   if (!mark) return mark.error();
-  durable_mark_.emplace(std::move(*mark));
+  synced_sequence_file_.emplace(std::move(*mark));
   return {};
 }
 
-inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>> StoreDatabase::find_families() {
+inline Result<std::vector<rocksdb::ColumnFamilyDescriptor>>
+StoreDatabase::list_family_descriptors() {
   std::vector<std::string> existing;
-  if (dir_->has_database()) {
+  if (data_dir_->has_database()) {
     const rocksdb::Status status =
-        rocksdb::DB::ListColumnFamilies(db_options_, dir_->database(), &existing);
-    if (!status.ok()) return unusable_error(status.ToString());
+        rocksdb::DB::ListColumnFamilies(db_options_, data_dir_->rocksdb_path(), &existing);
+    if (!status.ok()) return unusable_data_dir_error(status.ToString());
   }
   std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
-  descriptors.reserve(std::max(existing.size(), store_detail::kFamilyNames.size()));
-  for (const store_detail::Family family : kSharedFamilies) {
-    descriptors.emplace_back(store_detail::kFamilyNames[family],
+  descriptors.reserve(std::max(existing.size(), store_detail::kColumnFamilyNames.size()));
+  for (const store_detail::ColumnFamilyIndex family : kSharedColumnFamilies) {
+    descriptors.emplace_back(store_detail::kColumnFamilyNames[family],
                              store_detail::family_options(family, options_, block_cache_));
   }
   for (GroupId id = kSystemGroup; id.value < kMaxGroups; ++id.value) {
     const std::string log = store_detail::log_family_name(id);
     const auto is_generation = [&](const std::string& name) {
-      return store_detail::generation_of(name, id).has_value();
+      return store_detail::parse_generation_number(name, id).has_value();
     };
     const bool has_rows = std::ranges::any_of(existing, is_generation);
-    if (!store_detail::has_fixed_families(id) && !has_rows &&
+    if (!store_detail::uses_builtin_families(id) && !has_rows &&
         std::ranges::count(existing, log) == 0)
       continue;
-    const GroupFamilies& group = add_group(id);
+    const GroupColumnFamilies& group = add_group(id);
     present_groups_mask_ |= std::uint64_t{1} << id.value;
     descriptors.emplace_back(log, group.log_options);
     if (!has_rows)
-      descriptors.emplace_back(store_detail::generation_name(id, 0), group.rows_options);
+      descriptors.emplace_back(store_detail::generation_family_name(id, 0), group.rows_options);
     for (const std::string& name : existing) {
-      const auto generation = store_detail::generation_of(name, id);
+      const auto generation = store_detail::parse_generation_number(name, id);
       if (!generation) continue;
       descriptors.emplace_back(name, group.rows_options);
-      if (*generation >= next_generation_) next_generation_ = *generation + 1;
+      if (*generation >= next_generation_number_) next_generation_number_ = *generation + 1;
     }
   }
   if (descriptors.size() < existing.size()) {
-    return unusable_error("it has unknown Raft groups: use the release of seshat that wrote it");
+    return unusable_data_dir_error(
+        "it has unknown Raft groups: use the release of seshat that wrote it");
   }
   return descriptors;
 }
 
-// Returns the entry of groups_ for `id`, and creates it if needed. Each group has its own
+// Returns the entry of families_by_group_ for `id`, and creates it if needed. Each group has its own
 // compaction filters, because a Redis database number may be abandoned in one group and still in
 // use in another.
-inline StoreDatabase::GroupFamilies& StoreDatabase::add_group(GroupId id) {
-  std::unique_ptr<GroupFamilies>& entry = groups_.at(id.value);
+inline StoreDatabase::GroupColumnFamilies& StoreDatabase::add_group(GroupId id) {
+  std::unique_ptr<GroupColumnFamilies>& entry = families_by_group_.at(id.value);
   if (entry) return *entry;
-  GroupFamilies& group = *(entry = std::make_unique<GroupFamilies>());
-  const auto options_for = [&](store_detail::Family system_family,
-                               store_detail::Family data_family) {
-    if (store_detail::has_fixed_families(id)) {
+  GroupColumnFamilies& group = *(entry = std::make_unique<GroupColumnFamilies>());
+  const auto options_for = [&](store_detail::ColumnFamilyIndex system_family,
+                               store_detail::ColumnFamilyIndex data_family) {
+    if (store_detail::uses_builtin_families(id)) {
       return store_detail::family_options(id == kSystemGroup ? system_family : data_family,
                                           options_, block_cache_);
     }
@@ -492,11 +510,11 @@ inline StoreDatabase::GroupFamilies& StoreDatabase::add_group(GroupId id) {
   group.log_options = options_for(store_detail::kSystemLog, store_detail::kDataLog);
   group.rows_options = options_for(store_detail::kSystemData, store_detail::kDataKv);
   group.log_options.compaction_filter_factory =
-      store_detail::below_floor_filter_factory(group.floor);
+      store_detail::obsolete_log_filter_factory(group.log_low_watermark);
   if (id == kSystemGroup) return group;
   group.rows_options.compaction_filter_factory =
       store_detail::dead_rows_filter_factory(group.dead_databases);
-  group.rows_options.sst_partitioner_factory = split_keys_;
+  group.rows_options.sst_partitioner_factory = partitioner_factory_;
   group.rows_options.table_properties_collector_factories = {
       std::make_shared<store_detail::RowSamplerFactory>()};
   return group;
@@ -507,75 +525,80 @@ inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& mis
   // This batch records the name of each new group's data column family.
   rocksdb::WriteBatch created;
   for (const GroupId id : missing) {
-    const std::string key = store_detail::generation_key(id);
+    const std::string key = store_detail::current_generation_key(id);
     if (std::string name; db_->Get(rocksdb::ReadOptions(), key, &name).ok()) {
-      return unusable_error("group " + std::to_string(id.value) + " is missing. " +
-                            rebuild_advice(path()));
+      return unusable_data_dir_error("group " + std::to_string(id.value) + " is missing. " +
+                                     node_rebuild_instructions(path()));
     }
-    created.Put(key, store_detail::generation_name(id, 0)).PermitUncheckedError();
-    const GroupFamilies& group = add_group(id);
+    created.Put(key, store_detail::generation_family_name(id, 0)).PermitUncheckedError();
+    const GroupColumnFamilies& group = add_group(id);
     descriptors.emplace_back(store_detail::log_family_name(id), group.log_options);
-    descriptors.emplace_back(store_detail::generation_name(id, 0), group.rows_options);
+    descriptors.emplace_back(store_detail::generation_family_name(id, 0), group.rows_options);
   }
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
-  const std::unique_lock lock(families_mutex_);
+  const std::unique_lock lock(column_families_mutex_);
   rocksdb::Status status = db_->CreateColumnFamilies(descriptors, &handles);
   if (status.ok()) status = db_->Write(rocksdb::WriteOptions(), &created);
   unassigned_handles_.insert(unassigned_handles_.end(), handles.begin(), handles.end());
-  if (!status.ok()) return unusable_error("its Raft groups can't be created: " + status.ToString());
+  if (!status.ok())
+    return unusable_data_dir_error("its Raft groups can't be created: " + status.ToString());
   for (const GroupId id : missing) {
-    groups_.at(id.value)->log = take_handle(store_detail::log_family_name(id));
-    groups_.at(id.value)->rows = take_handle(store_detail::generation_name(id, 0));
+    families_by_group_.at(id.value)->log = take_family_handle(store_detail::log_family_name(id));
+    families_by_group_.at(id.value)->rows =
+        take_family_handle(store_detail::generation_family_name(id, 0));
     present_groups_mask_ |= std::uint64_t{1} << id.value;
   }
   return {};
 }
 
 inline Result<void> StoreDatabase::open_rocksdb() {
-  const auto descriptors = find_families();
+  const auto descriptors = list_family_descriptors();
   if (!descriptors) return descriptors.error();
   rocksdb::DBOptions with_filter = db_options_;
-  with_filter.wal_filter = &wal_continuity_;
+  with_filter.wal_filter = &wal_gap_detector_;
   with_filter.create_if_missing = true;
   with_filter.create_missing_column_families = true;
-  const std::string path = dir_->database();
-  const rocksdb::Status status = store_detail::open_into(db_, [&](auto* db) {
+  const std::string path = data_dir_->rocksdb_path();
+  const rocksdb::Status status = store_detail::open_into_unique_ptr(db_, [&](auto* db) {
     return options_.read_only
                ? rocksdb::DB::OpenForReadOnly(with_filter, path, *descriptors, &unassigned_handles_,
                                               db)
                : rocksdb::DB::Open(with_filter, path, *descriptors, &unassigned_handles_, db);
   });
-  if (!status.ok()) return unusable_error(status.ToString());
+  if (!status.ok()) return unusable_data_dir_error(status.ToString());
   if (Result<void> sorted = assign_family_handles(); !sorted) return sorted;
   // Check again that no synced data is missing, now that RocksDB has replayed its WAL.
   const std::uint64_t found = db_->GetLatestSequenceNumber();
-  if (found < durable_mark_->sequence()) return missing_data_error(found, wal_continuity_.file());
+  if (found < synced_sequence_file_->sequence())
+    return missing_data_error(found, wal_gap_detector_.last_good_file());
   return {};
 }
 
 inline Result<void> StoreDatabase::assign_family_handles() {
-  for (const store_detail::Family family : kSharedFamilies) {
-    shared_families_[family] = take_handle(store_detail::kFamilyNames[family]);
+  for (const store_detail::ColumnFamilyIndex family : kSharedColumnFamilies) {
+    shared_families_[family] = take_family_handle(store_detail::kColumnFamilyNames[family]);
   }
-  for (auto& [id, group] : groups()) {
-    group.log = take_handle(store_detail::log_family_name(id));
+  for (auto& [id, group] : list_group_families()) {
+    group.log = take_family_handle(store_detail::log_family_name(id));
     std::string name;
     const rocksdb::Status status =
-        db_->Get(rocksdb::ReadOptions(), store_detail::generation_key(id), &name);
-    if (!status.ok() && !status.IsNotFound()) return unusable_error(status.ToString());
-    if (status.IsNotFound()) name = store_detail::generation_name(id, 0);
-    group.rows = take_handle(name);
+        db_->Get(rocksdb::ReadOptions(), store_detail::current_generation_key(id), &name);
+    if (!status.ok() && !status.IsNotFound()) return unusable_data_dir_error(status.ToString());
+    if (status.IsNotFound()) name = store_detail::generation_family_name(id, 0);
+    group.rows = take_family_handle(name);
     if (group.rows == nullptr) {
-      return unusable_error("the state in " + name + " is missing. " + rebuild_advice(path()));
+      return unusable_data_dir_error("the state in " + name + " is missing. " +
+                                     node_rebuild_instructions(path()));
     }
   }
-  return drop_orphaned_generations();
+  return drop_orphaned_data_families();
 }
 
-inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::make_generation(GroupId group) {
-  const std::string name = store_detail::generation_name(group, next_generation_.fetch_add(1));
+inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::create_data_family(GroupId group) {
+  const std::string name =
+      store_detail::generation_family_name(group, next_generation_number_.fetch_add(1));
   rocksdb::ColumnFamilyHandle* handle = nullptr;
-  const std::unique_lock lock(families_mutex_);
+  const std::unique_lock lock(column_families_mutex_);
   const rocksdb::Status status =
       db_->CreateColumnFamily(families_of(group).rows_options, name, &handle);
   if (!status.ok()) return Error{name + " can't be created: " + status.ToString()};
@@ -585,15 +608,17 @@ inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::make_generation(Group
 inline Result<void> StoreDatabase::load_or_create_identity() {
   std::string bytes;
   const rocksdb::Status status = db_->Get(rocksdb::ReadOptions(), kIdentityKey, &bytes);
-  if (status.IsNotFound() && options_.read_only) return unusable_error("it contains no node id");
-  if (status.IsNotFound()) return make_identity();
-  if (!status.ok()) return unusable_error("its identity can't be read: " + status.ToString());
+  if (status.IsNotFound() && options_.read_only)
+    return unusable_data_dir_error("it contains no node id");
+  if (status.IsNotFound()) return create_identity();
+  if (!status.ok())
+    return unusable_data_dir_error("its identity can't be read: " + status.ToString());
   Result<NodeIdentity> found = codec::decode_identity(bytes);
-  if (!found) return unusable_error(found.error().text);
+  if (!found) return unusable_data_dir_error(found.error().text);
   if (found->id != options_.node_id && !options_.read_only) {
     const std::string stored_id = std::to_string(found->id.value);
     const bool was_refused =
-        found->origin.joins() && found->cluster_id.empty() && has_no_group_data();
+        found->origin.has_join_address() && found->cluster_id.empty() && has_no_group_data();
     return Error{
         path() + " belongs to node " + stored_id + ", but this node is " +
         std::to_string(options_.node_id.value) +
@@ -601,15 +626,15 @@ inline Result<void> StoreDatabase::load_or_create_identity() {
              ? ": delete this directory, which holds no data because its join never succeeded"
              : ": give each node its own data directory, or start this one as node " + stored_id)};
   }
-  if (is_older(found->written_by, kReleases.front().version))
-    return unusable_error(std::string(kDataIsTooOld));
+  if (is_older_version(found->written_by, kReleases.front().version))
+    return unusable_data_dir_error(std::string(kDataTooOldError));
   identity_ = std::move(*found);
-  if (options_.read_only || !is_older(identity_.written_by, kVersion)) return {};
+  if (options_.read_only || !is_older_version(identity_.written_by, kVersion)) return {};
   identity_.written_by = kVersion;  // record the upgrade before this version writes anything else
   return write_identity();
 }
 
-inline std::uint64_t StoreDatabase::size_bytes(rocksdb::ColumnFamilyHandle& family) const {
+inline std::uint64_t StoreDatabase::family_size_bytes(rocksdb::ColumnFamilyHandle& family) const {
   std::uint64_t size_bytes = 0;
   for (const std::string* property :
        {&rocksdb::DB::Properties::kLiveSstFilesSize, &rocksdb::DB::Properties::kSizeAllMemTables}) {
@@ -619,18 +644,19 @@ inline std::uint64_t StoreDatabase::size_bytes(rocksdb::ColumnFamilyHandle& fami
   return size_bytes;
 }
 
-inline void StoreDatabase::measure(const std::vector<rocksdb::ColumnFamilyHandle*>& families,
-                                   StoreMeasurements& measured) const {
+inline void StoreDatabase::collect_measurements(
+    const std::vector<rocksdb::ColumnFamilyHandle*>& families, StoreMeasurements& measured) const {
   measured.size_bytes = 0;
-  for (rocksdb::ColumnFamilyHandle* family : families) measured.size_bytes += size_bytes(*family);
+  for (rocksdb::ColumnFamilyHandle* family : families)
+    measured.size_bytes += family_size_bytes(*family);
   measured.block_cache_bytes = block_cache_->GetUsage();
   measured.write_buffers_bytes = db_options_.write_buffer_manager->memory_usage();
-  measured.compactions = listener_->compactions() + compaction_step_count_;
-  measured.write_stall_us = ticker(rocksdb::STALL_MICROS);
-  measured.skipped_rows = ticker(rocksdb::NUMBER_ITER_SKIP);
-  measured.block_cache_hits = ticker(rocksdb::BLOCK_CACHE_HIT);
-  measured.block_cache_misses = ticker(rocksdb::BLOCK_CACHE_MISS);
-  store_detail::adjust_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
+  measured.compactions = listener_->compaction_count() + compaction_step_count_;
+  measured.write_stall_us = ticker_count(rocksdb::STALL_MICROS);
+  measured.skipped_rows = ticker_count(rocksdb::NUMBER_ITER_SKIP);
+  measured.block_cache_hits = ticker_count(rocksdb::BLOCK_CACHE_HIT);
+  measured.block_cache_misses = ticker_count(rocksdb::BLOCK_CACHE_MISS);
+  store_detail::adjust_file_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
 }
 
 // Checks that all column families except the default one are empty, including those of groups that
@@ -638,8 +664,8 @@ inline void StoreDatabase::measure(const std::vector<rocksdb::ColumnFamilyHandle
 inline bool StoreDatabase::has_no_group_data() const {
   std::vector families = {shared_families_[store_detail::kSystemState],
                           shared_families_[store_detail::kDataState]};
-  for (const auto& [id, group] : groups()) families.push_back(group.rows);
-  for (const auto& [id, group] : groups()) families.push_back(group.log);
+  for (const auto& [id, group] : list_group_families()) families.push_back(group.rows);
+  for (const auto& [id, group] : list_group_families()) families.push_back(group.log);
   for (rocksdb::ColumnFamilyHandle* family : families) {
     const std::unique_ptr<rocksdb::Iterator> at(db_->NewIterator(rocksdb::ReadOptions(), family));
     at->SeekToFirst();

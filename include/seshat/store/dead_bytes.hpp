@@ -39,12 +39,12 @@ namespace seshat {
 namespace store_detail {
 
 // Name of the table property with the sampled rows, encoded as in format/snapshot_rows.hpp.
-inline constexpr const char* kSamplesProperty = "seshat.samples";
+inline constexpr const char* kRowSamplesProperty = "seshat.samples";
 
 // Returns a 4-byte hash of the value of a sampled row.
-[[nodiscard]] inline std::string sample_hash(const rocksdb::Slice& value) {
+[[nodiscard]] inline std::string hash_sampled_value(const rocksdb::Slice& value) {
   std::string hash;
-  append_big_endian(hash, fold_hash(value.ToStringView()), 4);
+  append_big_endian(hash, fast_hash(value.ToStringView()), 4);
   return hash;
 }
 
@@ -65,13 +65,13 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
     block_bytes_ += row_bytes;
     if (splitmix64(random_state_) % block_bytes_ >= row_bytes) return {};
     candidate_row_.clear();
-    append_row(key.ToStringView(), type == rocksdb::kEntryPut ? sample_hash(value) : "",
+    append_row(key.ToStringView(), type == rocksdb::kEntryPut ? hash_sampled_value(value) : "",
                candidate_row_);
     return {};
   }
   rocksdb::Status Finish(rocksdb::UserCollectedProperties* properties) override {
     end_block(block_offset_ + block_bytes_);
-    std::string& all = (*properties)[kSamplesProperty];
+    std::string& all = (*properties)[kRowSamplesProperty];
     for (const std::string& sample : samples_) all += sample;
     return {};
   }
@@ -117,7 +117,7 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
 // Returns whether a sampled row is dead (deleted or overwritten). `position`, in [0, 1), selects
 // one of the samples in the table property `property`. An unreadable row counts as live.
 [[nodiscard]] inline bool is_sample_dead(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
-                                         const DeadDatabases::Numbers& numbers,
+                                         const DeadDatabaseTracker::DatabaseNumbers& numbers,
                                          std::string_view property, double position) {
   std::vector<std::pair<std::string_view, std::string_view>> samples;
   for (std::string_view key, hash; take_row(property, key, hash);) samples.emplace_back(key, hash);
@@ -130,44 +130,45 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
   options.fill_cache = false;
   rocksdb::PinnableSlice value;
   const rocksdb::Status status = db.Get(options, &family, {key.data(), key.size()}, &value);
-  return status.ok() ? sample_hash(value) != hash : status.IsNotFound();
+  return status.ok() ? hash_sampled_value(value) != hash : status.IsNotFound();
 }
 
 }  // namespace store_detail
 
 // An estimate of how much of a column family's disk space holds deleted or overwritten data.
-struct DeadBytes {
+struct DeadBytesEstimate {
   std::uint64_t table_bytes = 0;  // total size of all table files, including `dead_bytes`
   std::uint64_t dead_bytes = 0;
   std::uint64_t unsampled_bytes = 0;  // size of tables without samples, written by Seshat 1.0
-  std::uint64_t tombstones = 0;       // exact number in all tables and the active memtable
+  std::uint64_t tombstone_count = 0;  // exact number in all tables and the active memtable
 };
 
 // Estimates how many bytes of `family` are deleted or overwritten data, by looking up at most 128
 // sampled rows. Returns zeros if the tables can't be read.
-[[nodiscard]] inline DeadBytes estimate_dead_bytes(rocksdb::DB& db,
-                                                   rocksdb::ColumnFamilyHandle& family,
-                                                   const DeadDatabases::Numbers& numbers) {
+[[nodiscard]] inline DeadBytesEstimate estimate_dead_bytes(
+    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
+    const DeadDatabaseTracker::DatabaseNumbers& numbers) {
   constexpr std::uint64_t kMaxLookups = 128;
   constexpr std::uint64_t kMinSampleDistanceBytes = 64 << 10;
-  DeadBytes found;
+  DeadBytesEstimate found;
   rocksdb::TablePropertiesCollection unordered;
   if (!db.GetPropertiesOfAllTables(&family, &unordered).ok()) return found;
   const std::map tables(unordered.begin(), unordered.end());
   const auto size_of = [](const rocksdb::TableProperties& table) {
     return table.data_size + table.index_size + table.filter_size;
   };
-  db.GetIntProperty(&family, rocksdb::DB::Properties::kNumDeletesActiveMemTable, &found.tombstones);
+  db.GetIntProperty(&family, rocksdb::DB::Properties::kNumDeletesActiveMemTable,
+                    &found.tombstone_count);
   for (const auto& [name, table] : tables) {
     found.table_bytes += size_of(*table);
-    found.tombstones += table->num_deletions;
+    found.tombstone_count += table->num_deletions;
   }
   const std::uint64_t distance_bytes =
       std::max(found.table_bytes / kMaxLookups, kMinSampleDistanceBytes);
   std::uint64_t offset = distance_bytes / 2;
   for (const auto& [name, table] : tables) {
     const std::uint64_t size_bytes = size_of(*table);
-    const auto samples = table->user_collected_properties.find(store_detail::kSamplesProperty);
+    const auto samples = table->user_collected_properties.find(store_detail::kRowSamplesProperty);
     if (samples == table->user_collected_properties.end()) {
       found.unsampled_bytes += size_bytes;
       continue;

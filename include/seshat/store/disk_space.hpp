@@ -8,7 +8,7 @@
 // A compaction writes its new tables before it deletes the old ones. What it takes from the reserve
 // counts as free, so that it does not cause refusals. What it borrows counts as used from its start.
 //
-// Threads: any. One compaction runs at a time. measure() makes a system call.
+// Threads: any. One compaction runs at a time. measure_free_space() makes a system call.
 #ifndef SESHAT_STORE_DISK_SPACE_HPP
 #define SESHAT_STORE_DISK_SPACE_HPP
 
@@ -30,31 +30,33 @@ class DiskSpace {
       : env_(env), path_(std::move(path)), reserve_bytes_(reserve_bytes) {}
 
   // Asks the file system for the free space. Keeps the previous value if the call fails.
-  void measure() {
+  void measure_free_space() {
     const std::lock_guard lock(mutex_);
     std::uint64_t free_bytes = 0;
     if (!env_.GetFreeSpace(path_, &free_bytes).ok()) return;
     free_bytes_ = free_bytes;
     const std::uint64_t borrowed_bytes =
         compaction_input_bytes_ - std::min(compaction_input_bytes_, reserve_bytes_ / 3);
-    is_low_ = free_bytes + std::min(compaction_output_bytes_, compaction_input_bytes_) <
-              reserve_bytes_ + borrowed_bytes;
+    is_below_reserve_ = free_bytes + std::min(compaction_output_bytes_, compaction_input_bytes_) <
+                        reserve_bytes_ + borrowed_bytes;
   }
   // Counts written bytes, and measures the free space after every 4 MB. Measuring once a second is
   // not enough, because a fast disk can use up the reserved free space in that time.
-  void note_written(std::uint64_t size_bytes) {
-    constexpr std::uint64_t kIntervalBytes = 4 << 20;
-    if ((bytes_since_measurement_ += size_bytes) < kIntervalBytes) return;
+  void record_bytes_written(std::uint64_t size_bytes) {
+    constexpr std::uint64_t kMeasureIntervalBytes = 4 << 20;
+    if ((bytes_since_measurement_ += size_bytes) < kMeasureIntervalBytes) return;
     bytes_since_measurement_ = 0;
-    measure();
+    measure_free_space();
   }
 
   [[nodiscard]] std::uint64_t free_bytes() const { return free_bytes_; }
   [[nodiscard]] std::uint64_t reserve_bytes() const { return reserve_bytes_; }
   // Returns whether the free space has fallen below the reserve (limits.min_free_disk_mb).
-  [[nodiscard]] bool is_low() const { return is_low_.load(std::memory_order_relaxed); }
+  [[nodiscard]] bool is_below_reserve() const {
+    return is_below_reserve_.load(std::memory_order_relaxed);
+  }
   // Returns whether the free space is less than twice reserve_bytes().
-  [[nodiscard]] bool is_nearly_low() const { return free_bytes_ / 2 < reserve_bytes_; }
+  [[nodiscard]] bool is_below_twice_reserve() const { return free_bytes_ / 2 < reserve_bytes_; }
 
   // Returns how many bytes the next compaction should write at most.
   [[nodiscard]] std::uint64_t max_compaction_bytes() const {
@@ -63,16 +65,16 @@ class DiskSpace {
     return reserved_bytes / 3 + (free_bytes - reserved_bytes) / 4;
   }
   // Records the input size of the compaction that starts now. Pass 0 when the compaction ends.
-  void set_compaction_input(std::uint64_t input_bytes) {
+  void set_compaction_input_bytes(std::uint64_t input_bytes) {
     {
       const std::lock_guard lock(mutex_);
       compaction_input_bytes_ = input_bytes;
       compaction_output_bytes_ = 0;
     }
-    measure();
+    measure_free_space();
   }
   // Records that the running compaction has written a table file of `size_bytes`.
-  void add_compaction_output(std::uint64_t size_bytes) {
+  void add_compaction_output_bytes(std::uint64_t size_bytes) {
     const std::lock_guard lock(mutex_);
     compaction_output_bytes_ += size_bytes;
   }
@@ -83,7 +85,7 @@ class DiskSpace {
   const std::uint64_t reserve_bytes_;
   std::atomic<std::uint64_t> free_bytes_{std::uint64_t{1} << 50};  // huge until first measured
   std::atomic<std::uint64_t> bytes_since_measurement_{0};
-  std::atomic<bool> is_low_{false};
+  std::atomic<bool> is_below_reserve_{false};
 
   std::mutex mutex_;  // guards the sizes of the running compaction
   std::uint64_t compaction_input_bytes_ = 0;

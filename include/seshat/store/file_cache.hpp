@@ -2,7 +2,7 @@
 // seshat/store/file_cache.hpp - lets RocksDB read tables from the system's file cache without
 // waiting for the disk.
 //
-//   const OnlyFileCache scope;
+//   const NonblockingReadScope scope;
 //   db.Get(...)  ──> preadv2(RWF_NOWAIT) ──> the block, or Status::Incomplete
 //
 // Such a read takes a few microseconds, which is less than handing it to another thread. RocksDB
@@ -35,12 +35,13 @@ namespace seshat {
 
 // A scope guard that makes this thread's table reads return Incomplete instead of waiting for the
 // disk.
-class OnlyFileCache {
+class NonblockingReadScope {
  public:
-  explicit OnlyFileCache(bool applies = true) : was_active_(std::exchange(is_active_, applies)) {}
-  ~OnlyFileCache() { is_active_ = was_active_; }
-  OnlyFileCache(const OnlyFileCache&) = delete;
-  OnlyFileCache& operator=(const OnlyFileCache&) = delete;
+  explicit NonblockingReadScope(bool applies = true)
+      : was_active_(std::exchange(is_active_, applies)) {}
+  ~NonblockingReadScope() { is_active_ = was_active_; }
+  NonblockingReadScope(const NonblockingReadScope&) = delete;
+  NonblockingReadScope& operator=(const NonblockingReadScope&) = delete;
 
   // Returns whether this thread's reads are currently restricted to the OS file cache.
   [[nodiscard]] static bool is_active() { return is_active_; }
@@ -56,12 +57,12 @@ namespace file_cache_detail {
   return rocksdb::status_to_io_status(rocksdb::Status::Incomplete());
 }
 
-// A table file whose reads obey OnlyFileCache. It replaces RocksDB's own class, which hides the
+// A table file whose reads obey NonblockingReadScope. It replaces RocksDB's own class, which hides the
 // file descriptor that preadv2() needs.
 class TableFile final : public rocksdb::FSRandomAccessFile {
  public:
-  TableFile(int file, std::string path) : file_(file), path_(std::move(path)) {}
-  ~TableFile() override { ::close(file_); }
+  TableFile(int file, std::string path) : fd_(file), path_(std::move(path)) {}
+  ~TableFile() override { ::close(fd_); }
   TableFile(const TableFile&) = delete;
   TableFile& operator=(const TableFile&) = delete;
 
@@ -69,15 +70,15 @@ class TableFile final : public rocksdb::FSRandomAccessFile {
                          rocksdb::Slice* result, char* to,
                          rocksdb::IODebugContext*) const override {
     *result = {};
-    if (OnlyFileCache::is_active()) {
-      if (!read_cached(offset, size_bytes, to)) return would_block_status();
+    if (NonblockingReadScope::is_active()) {
+      if (!try_read_nonblocking(offset, size_bytes, to)) return would_block_status();
       *result = {to, size_bytes};
       return {};
     }
     std::size_t done = 0;
     while (done < size_bytes) {
       const ssize_t got =
-          ::pread(file_, to + done, size_bytes - done, static_cast<off_t>(offset + done));
+          ::pread(fd_, to + done, size_bytes - done, static_cast<off_t>(offset + done));
       if (got == 0) break;  // the end of the file
       if (got > 0) done += static_cast<std::size_t>(got);
       if (got < 0 && errno != EINTR) {
@@ -91,7 +92,7 @@ class TableFile final : public rocksdb::FSRandomAccessFile {
   // own readahead for scans and compactions, because this class has no Prefetch().
   void Hint([[maybe_unused]] AccessPattern pattern) override {
 #ifdef POSIX_FADV_RANDOM
-    if (pattern == kRandom) (void)::posix_fadvise(file_, 0, 0, POSIX_FADV_RANDOM);
+    if (pattern == kRandom) (void)::posix_fadvise(fd_, 0, 0, POSIX_FADV_RANDOM);
 #endif
   }
 
@@ -101,23 +102,23 @@ class TableFile final : public rocksdb::FSRandomAccessFile {
 
   // Reads from the kernel's page cache, without waiting for the disk. Returns whether all bytes
   // were read.
-  [[nodiscard]] bool read_cached([[maybe_unused]] std::uint64_t offset, std::size_t size_bytes,
-                                 char* to) const {
+  [[nodiscard]] bool try_read_nonblocking([[maybe_unused]] std::uint64_t offset,
+                                          std::size_t size_bytes, char* to) const {
     [[maybe_unused]] const iovec buffer{to, size_bytes};
     ssize_t got = -1;
     if (size_bytes <= kMaxNonblockingReadBytes) {
 #ifdef RWF_NOWAIT
-      got = ::preadv2(file_, &buffer, 1, static_cast<off_t>(offset), RWF_NOWAIT);
+      got = ::preadv2(fd_, &buffer, 1, static_cast<off_t>(offset), RWF_NOWAIT);
 #endif
     }
     return got == static_cast<ssize_t>(size_bytes);
   }
 
-  const int file_;
+  const int fd_;
   const std::string path_;
 };
 
-// A RocksDB file system whose table reads can fail instead of waiting for the disk (OnlyFileCache).
+// A RocksDB file system whose table reads can fail instead of waiting for the disk (NonblockingReadScope).
 class TableFileSystem final : public rocksdb::FileSystemWrapper {
  public:
   TableFileSystem() : FileSystemWrapper(rocksdb::FileSystem::Default()) {}
@@ -129,7 +130,7 @@ class TableFileSystem final : public rocksdb::FileSystemWrapper {
                                         const rocksdb::FileOptions& options,
                                         std::unique_ptr<rocksdb::FSRandomAccessFile>* result,
                                         rocksdb::IODebugContext* debug) override {
-    if (OnlyFileCache::is_active()) return would_block_status();
+    if (NonblockingReadScope::is_active()) return would_block_status();
     const int file = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
     // On failure, let RocksDB try to open the file, so that the caller gets its usual error.
     if (file < 0) return FileSystemWrapper::NewRandomAccessFile(path, options, result, debug);
@@ -140,8 +141,8 @@ class TableFileSystem final : public rocksdb::FileSystemWrapper {
 
 }  // namespace file_cache_detail
 
-// Returns an Env like RocksDB's default one, except that table reads obey OnlyFileCache.
-[[nodiscard]] inline std::unique_ptr<rocksdb::Env> env_with_file_cache() {
+// Returns an Env like RocksDB's default one, except that table reads obey NonblockingReadScope.
+[[nodiscard]] inline std::unique_ptr<rocksdb::Env> env_with_nonblocking_reads() {
   return rocksdb::NewCompositeEnv(std::make_shared<file_cache_detail::TableFileSystem>());
 }
 

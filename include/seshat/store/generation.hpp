@@ -9,7 +9,7 @@
 // A snapshot is loaded into a new generation, and a single write moves the pointer. After a crash,
 // either the old or the new state is complete and current.
 //
-// Threads: any thread may read a StoreGeneration or a GenerationMap, even while another one
+// Threads: any thread may read a DataGeneration or a CurrentGenerationView, even while another one
 //          switches. A generation's data exists as long as someone holds it, even if it was
 //          dropped.
 #ifndef SESHAT_STORE_GENERATION_HPP
@@ -37,42 +37,45 @@
 namespace seshat {
 
 // One version of a group's data: a column family, with its write-behind buffer and row cache.
-class StoreGeneration {
+class DataGeneration {
  public:
   // Wraps the column family `family` and takes ownership of its handle. The state machine's
-  // metadata row (kDataStateKey) is pinned in the row cache, because INFO reads it and can't wait
+  // metadata row (kMachineStateRowKey) is pinned in the row cache, because INFO reads it and can't wait
   // for the disk.
-  StoreGeneration(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
-                  std::size_t row_cache_size_bytes, ReadFrom nonblocking_read_mode,
-                  StoreMap::OnDamage on_damage)
+  DataGeneration(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
+                 std::size_t row_cache_size_bytes, ReadTier nonblocking_read_mode,
+                 ColumnFamilyMap::OnCorruption on_damage)
       : db_(db),
-        family_(family),
+        column_family_(family),
         // The expiry index is not cached, because only scans read it.
-        cache_(row_cache_size_bytes, kDataStateKey, {kExpiryPrefix, kNumberedExpiryPrefix}),
-        memory_view_(buffer_, cache_, StoreMap(db, family, ReadFrom::kMemory)),
-        file_cache_view_(buffer_, cache_, StoreMap(db, family, nonblocking_read_mode, on_damage)),
-        disk_view_(buffer_, cache_, StoreMap(db, family, ReadFrom::kDisk, std::move(on_damage))) {}
-  StoreGeneration(const StoreGeneration&) = delete;
-  StoreGeneration& operator=(const StoreGeneration&) = delete;
-  ~StoreGeneration() { db_.DestroyColumnFamilyHandle(&family_).PermitUncheckedError(); }
+        row_cache_(row_cache_size_bytes, kMachineStateRowKey,
+                   {kExpiryPrefix, kExpiryWithDatabasePrefix}),
+        memory_view_(write_buffer_, row_cache_, ColumnFamilyMap(db, family, ReadTier::kMemory)),
+        file_cache_view_(write_buffer_, row_cache_,
+                         ColumnFamilyMap(db, family, nonblocking_read_mode, on_damage)),
+        disk_view_(write_buffer_, row_cache_,
+                   ColumnFamilyMap(db, family, ReadTier::kDisk, std::move(on_damage))) {}
+  DataGeneration(const DataGeneration&) = delete;
+  DataGeneration& operator=(const DataGeneration&) = delete;
+  ~DataGeneration() { db_.DestroyColumnFamilyHandle(&column_family_).PermitUncheckedError(); }
 
-  [[nodiscard]] rocksdb::ColumnFamilyHandle& family() const { return family_; }
+  [[nodiscard]] rocksdb::ColumnFamilyHandle& column_family() const { return column_family_; }
   // Returns the buffer of applied changes that are not in RocksDB yet.
-  [[nodiscard]] StoreBuffer& buffer() const { return buffer_; }
-  [[nodiscard]] RowCache& cache() const { return cache_; }
-  // These return views of the data. in_memory() reads only process memory, cached() also reads the
-  // OS file cache, and on_disk() also reads the disk. Every view includes the write-behind buffer
+  [[nodiscard]] WriteBehindBuffer& write_buffer() const { return write_buffer_; }
+  [[nodiscard]] RowCache& row_cache() const { return row_cache_; }
+  // These return views of the data. memory_view() reads only process memory, file_cache_view() also reads the
+  // OS file cache, and disk_view() also reads the disk. Every view includes the write-behind buffer
   // and the row cache.
-  [[nodiscard]] const BufferedMap& in_memory() const { return memory_view_; }
-  [[nodiscard]] const BufferedMap& cached() const { return file_cache_view_; }
+  [[nodiscard]] const BufferedMap& memory_view() const { return memory_view_; }
+  [[nodiscard]] const BufferedMap& file_cache_view() const { return file_cache_view_; }
   // Returns a view of the rows whose lookups may wait for the disk.
-  [[nodiscard]] const BufferedMap& on_disk() const { return disk_view_; }
+  [[nodiscard]] const BufferedMap& disk_view() const { return disk_view_; }
 
  private:
   rocksdb::DB& db_;
-  rocksdb::ColumnFamilyHandle& family_;
-  mutable StoreBuffer buffer_;
-  mutable RowCache cache_;
+  rocksdb::ColumnFamilyHandle& column_family_;
+  mutable WriteBehindBuffer write_buffer_;
+  mutable RowCache row_cache_;
   // Three views of the same data. They differ in where they may read: only memory, also the OS file
   // cache, or also the disk.
   BufferedMap memory_view_;
@@ -82,78 +85,79 @@ class StoreGeneration {
 
 // A map that reads a group's current data and never waits for the disk. A snapshot may replace the
 // data between two calls of get(), but each call reads a single version (generation) of it.
-class GenerationMap final : public OrderedMap {
+class CurrentGenerationView final : public OrderedMap {
  public:
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    return now()->cached().get(key, value);
+    return current()->file_cache_view().get(key, value);
   }
-  [[nodiscard]] Lookup get_all(std::span<const std::string> keys,
-                               const VisitRow& visit) const override {
+  [[nodiscard]] Lookup get_many(std::span<const std::string> keys,
+                                const VisitRow& visit) const override {
     constexpr std::size_t kMaxFileCacheKeys = 128;  // this many reads take about a millisecond
-    const std::shared_ptr<const StoreGeneration> generation = now();
+    const std::shared_ptr<const DataGeneration> generation = current();
     const bool has_few_keys = keys.size() <= kMaxFileCacheKeys;
-    return (has_few_keys ? generation->cached() : generation->in_memory()).get_all(keys, visit);
+    return (has_few_keys ? generation->file_cache_view() : generation->memory_view())
+        .get_many(keys, visit);
   }
   // Returns the current generation (version) of the group's data.
-  [[nodiscard]] std::shared_ptr<const StoreGeneration> now() const {
+  [[nodiscard]] std::shared_ptr<const DataGeneration> current() const {
     const std::lock_guard lock(mutex_);
-    return generation_;
+    return current_;
   }
   // Replaces the group's current data by `next`, and returns the previous data.
-  std::shared_ptr<const StoreGeneration> switch_to(std::shared_ptr<const StoreGeneration> next) {
+  std::shared_ptr<const DataGeneration> switch_to(std::shared_ptr<const DataGeneration> next) {
     const std::lock_guard lock(mutex_);
-    return std::exchange(generation_, std::move(next));
+    return std::exchange(current_, std::move(next));
   }
 
  private:
   mutable std::mutex mutex_;
-  std::shared_ptr<const StoreGeneration> generation_;
+  std::shared_ptr<const DataGeneration> current_;
 };
 
 // Returns a point-in-time view of the data in `generation`, without the changes that are not in
 // RocksDB yet; see Store::freeze(). RocksDB keeps overwritten rows while the view exists.
 // Destroying the view may delete files, so do that on a thread that may block. `hold` is a token
-// from DeadDatabases::hold(); it keeps the rows of Redis databases that are emptied later.
-[[nodiscard]] inline std::shared_ptr<const OrderedMap> frozen_map(
-    rocksdb::DB& db, std::shared_ptr<const StoreGeneration> generation,
+// from DeadDatabaseTracker::cleanup_pause_token(); it keeps the rows of Redis databases that are emptied later.
+[[nodiscard]] inline std::shared_ptr<const OrderedMap> point_in_time_view(
+    rocksdb::DB& db, std::shared_ptr<const DataGeneration> generation,
     std::shared_ptr<const void> hold) {
   // A map that reads a RocksDB snapshot, and the objects that must stay alive for it.
-  struct FrozenView {
-    std::shared_ptr<const void> hold;
-    std::shared_ptr<const StoreGeneration> generation;
+  struct PointInTimeView {
+    std::shared_ptr<const void> cleanup_pause_token;
+    std::shared_ptr<const DataGeneration> generation;
     std::shared_ptr<const rocksdb::Snapshot> snapshot;
-    StoreMap map;
+    ColumnFamilyMap map;
   };
-  const StoreMap now(db, generation->family(), ReadFrom::kDisk);
+  const ColumnFamilyMap now(db, generation->column_family(), ReadTier::kDisk);
   auto snapshot = now.snapshot();
-  const auto frozen = std::make_shared<const FrozenView>(
-      FrozenView{std::move(hold), std::move(generation), snapshot, now.at(*snapshot)});
+  const auto frozen = std::make_shared<const PointInTimeView>(PointInTimeView{
+      std::move(hold), std::move(generation), snapshot, now.at_snapshot(*snapshot)});
   return {frozen, &frozen->map};
 }
 
 namespace store_detail {
 
 // Returns the key of the row that stores the group's MachineState.
-[[nodiscard]] inline std::string_view state_key(GroupId group) {
-  return group == kSystemGroup ? kSystemStateKey : kDataStateKey;
+[[nodiscard]] inline std::string_view machine_state_key(GroupId group) {
+  return group == kSystemGroup ? kSystemStateKey : kMachineStateRowKey;
 }
 // Returns the key of the row that names the group's current data column family.
-[[nodiscard]] inline std::string generation_key(GroupId group) {
+[[nodiscard]] inline std::string current_generation_key(GroupId group) {
   return "generation:" + std::to_string(group.value);
 }
 
 // Returns the name of the column family that holds one generation of the group's data. Installing a
 // snapshot begins a new generation.
-[[nodiscard]] inline std::string generation_name(GroupId group, std::uint64_t generation) {
-  const std::string first = rows_family_name(group);
+[[nodiscard]] inline std::string generation_family_name(GroupId group, std::uint64_t generation) {
+  const std::string first = initial_data_family_name(group);
   return generation == 0 ? first : first + "." + std::to_string(generation);
 }
 
 // Returns the generation number in a column family name: 2 for "data_kv.2", and 0 for "data_kv".
 // Returns nullopt if `name` is not a data column family of `group`.
-[[nodiscard]] inline std::optional<std::uint64_t> generation_of(std::string_view name,
-                                                                GroupId group) {
-  const std::string first = rows_family_name(group);
+[[nodiscard]] inline std::optional<std::uint64_t> parse_generation_number(std::string_view name,
+                                                                          GroupId group) {
+  const std::string first = initial_data_family_name(group);
   if (name == first) return 0;
   if (!name.starts_with(first) || name[first.size()] != '.') return std::nullopt;
   return parse_number<std::uint64_t>(name.substr(first.size() + 1));

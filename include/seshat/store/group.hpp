@@ -41,21 +41,22 @@ class StoreGroup {
  public:
   // Creates the group, which takes ownership of its data column family from `database`. `on_damage`
   // is called when a read finds corrupt data.
-  StoreGroup(const GroupInfo& group, StoreDatabase& database, StoreMap::OnDamage on_damage);
+  StoreGroup(const GroupInfo& group, StoreDatabase& database,
+             ColumnFamilyMap::OnCorruption on_damage);
 
   // Loads the state of the group's Raft log from disk.
-  [[nodiscard]] Result<void> load() {
+  [[nodiscard]] Result<void> load_log() {
     if (Result<void> loaded = log.load(); !loaded) return inconsistency_error(loaded.error().text);
     return {};
   }
   // Restores `state_machine` from disk, and returns the state and log with which Raft starts.
   [[nodiscard]] Result<raft::Restored> restore(StateMachine& state_machine,
                                                std::size_t tail_size_bytes) {
-    const Result<MachineState> state = state_machine.restore(data.now()->on_disk());
-    if (!state) return unusable_error(state.error().text);
+    const Result<MachineState> state = state_machine.restore(data.current()->disk_view());
+    if (!state) return unusable_data_dir_error(state.error().text);
     machine = &state_machine;
-    machine->committed();
-    applied = written = durable_applied_index =
+    machine->on_batch_visible();
+    applied_index = written_index = durable_applied_index =
         state->applied_index.value;  // already durable, because it was read from disk
     return restore_log(*state, tail_size_bytes);
   }
@@ -78,58 +79,61 @@ class StoreGroup {
   // prefix of `entries` if their output would be too large. After an error, the store can't
   // continue. Scans call `write_out` to wait until all earlier changes are in RocksDB.
   [[nodiscard]] Result<std::vector<Outcome>> apply_from_disk(
-      const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, WorkPool& readers,
+      const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, ThreadPool& readers,
       std::function<bool()> write_out);
 
   // Removes deleted log entries from the disk. It blocks. Any thread may call it.
-  void reclaim_log() {
-    log.reclaim(database_.options().write_buffer_size_bytes / 4 / database_.shard_count());
+  void reclaim_log_space() {
+    log.reclaim_disk_space(database_.options().write_buffer_size_bytes / 4 /
+                           database_.shard_count());
   }
 
   // Resizes the group's row cache to its share of the memory. Call it when the shards change.
-  void share_memory(const GroupInfo& info) {
-    has_keys_ = info.has_keys();
-    const std::shared_ptr<const StoreGeneration> generation = data.now();
-    generation->cache().set_limit_bytes(row_cache_limit_bytes());
+  void resize_row_cache(const GroupInfo& info) {
+    owns_redis_keys_ = info.has_keys();
+    const std::shared_ptr<const DataGeneration> generation = data.current();
+    generation->row_cache().set_limit_bytes(row_cache_limit_bytes());
   }
 
   // Creates an empty column family (a generation) that can later replace the group's current data.
-  [[nodiscard]] Result<std::shared_ptr<const StoreGeneration>> make_generation() {
-    const auto family = database_.make_generation(id);
+  [[nodiscard]] Result<std::shared_ptr<const DataGeneration>> create_data_generation() {
+    const auto family = database_.create_data_family(id);
     if (!family) return family.error();
-    return wrap_generation(**family);
+    return generation_from_family(**family);
   }
   // Adds the writes that install a snapshot to `batch`. They make `generation` the group's current
   // data, and empty the log so that it continues after `state.applied_index`.
-  [[nodiscard]] rocksdb::Status install(const StoreGeneration& generation,
-                                        const MachineState& state, rocksdb::WriteBatch& batch) {
+  [[nodiscard]] rocksdb::Status stage_snapshot_install(const DataGeneration& generation,
+                                                       const MachineState& state,
+                                                       rocksdb::WriteBatch& batch) {
     rocksdb::Status status =
-        batch.Put(&database_.family(store_detail::kDefault), store_detail::generation_key(id),
-                  generation.family().GetName());
+        batch.Put(&database_.shared_family(store_detail::kDefault),
+                  store_detail::current_generation_key(id), generation.column_family().GetName());
     if (!status.ok()) return status;
-    return log.restart({state.applied_index, state.applied_term}, batch);
+    return log.reset_to_snapshot({state.applied_index, state.applied_term}, batch);
   }
 
   const GroupId id;
   const GroupKind kind;
   StoreLog log;
   // The state machine's rows: the data that the group's applied entries have written.
-  GenerationMap data;
+  CurrentGenerationView data;
   // Only the thread that applies entries uses these members.
   StateMachine* machine = nullptr;
-  RowTable changes;                 // changes of the batch being applied; empty between batches
+  RowTable batch_changes;           // changes of the batch being applied; empty between batches
   std::uint64_t changed_bytes = 0;  // bytes that the last apply_from_disk() changed
 
-  std::atomic<std::uint64_t> applied{0};  // index of the last applied entry
-  std::atomic<std::uint64_t> written{0};  // index of the last entry whose changes are in RocksDB
+  std::atomic<std::uint64_t> applied_index{0};  // index of the last applied entry
+  std::atomic<std::uint64_t> written_index{
+      0};  // index of the last entry whose changes are in RocksDB
   // The index of the last entry whose changes are in RocksDB and synced to disk.
   std::atomic<std::uint64_t> durable_applied_index{0};
-  std::atomic<bool> is_log_reclaim_queued{false};  // a call of reclaim_log() is queued
+  std::atomic<bool> is_log_reclaim_queued{false};  // a call of reclaim_log_space() is queued
   // The latest measurements of the group's state machine data.
   std::atomic<std::uint64_t> size_bytes{0};
   // The estimated size of the deleted or overwritten data that is still on disk.
   std::atomic<std::uint64_t> dead_bytes{0};
-  std::atomic<std::uint64_t> level_0_tables{0};
+  std::atomic<std::uint64_t> level_0_table_count{0};
 
   // The steady-clock time of the oldest applied change that is not written to RocksDB yet, or 0 if
   // there is none. StoreWriter uses this member and the next four.
@@ -137,31 +141,33 @@ class StoreGroup {
   std::atomic<bool> is_write_requested{false};
   // Whether StoreWriter is writing a batch of this group's changes to RocksDB.
   bool is_writing_batch = false;
-  bool is_sweeping = false;  // whether `sweeper` is removing pages of deleted collections
+  bool is_sweeping_pages = false;  // whether `sweeper` is removing pages of deleted collections
   // Removes the pages of deleted collections. Only StoreWriter's thread uses it.
-  PageSweeper sweeper;
+  PageSweeper page_sweeper;
 
   // A single thread that applies the entries that would block the event loop.
-  WorkPool applier;
+  ThreadPool apply_thread;
 
  private:
   // Returns the shared column family that holds the group's Raft state.
-  [[nodiscard]] static store_detail::Family state_family(GroupId group) {
+  [[nodiscard]] static store_detail::ColumnFamilyIndex raft_state_family(GroupId group) {
     return group == kSystemGroup ? store_detail::kSystemState : store_detail::kDataState;
   }
-  // Creates a StoreGeneration (the group's data with its caches) for the column family `family`.
-  [[nodiscard]] std::shared_ptr<const StoreGeneration> wrap_generation(
+  // Creates a DataGeneration (the group's data with its caches) for the column family `family`.
+  [[nodiscard]] std::shared_ptr<const DataGeneration> generation_from_family(
       rocksdb::ColumnFamilyHandle& family) const {
-    return std::make_shared<const StoreGeneration>(database_.db(), family, row_cache_limit_bytes(),
-                                                   database_.nonblocking_read_mode(), on_damage_);
+    return std::make_shared<const DataGeneration>(database_.db(), family, row_cache_limit_bytes(),
+                                                  database_.nonblocking_read_mode(),
+                                                  on_corruption_);
   }
   // Returns the size limit of the group's row cache. It is small for a group without keys, and for
   // the SQL group, whose rows are read only once.
   [[nodiscard]] std::size_t row_cache_limit_bytes() const {
-    constexpr std::size_t kSmallBytes = 1 << 20;
+    constexpr std::size_t kSmallCacheBytes = 1 << 20;
     const std::size_t share_bytes =
         database_.options().row_cache_size_bytes / database_.shard_count();
-    return kind == GroupKind::kSql || !has_keys_ ? std::min(kSmallBytes, share_bytes) : share_bytes;
+    return kind == GroupKind::kSql || !owns_redis_keys_ ? std::min(kSmallCacheBytes, share_bytes)
+                                                        : share_bytes;
   }
   // The state shared by the threads that prefetch rows for a batch of log entries.
   struct RowPrefetch {
@@ -170,26 +176,27 @@ class StoreGroup {
     std::atomic<std::size_t> size_bytes{0};  // total size of the values read so far
   };
   [[nodiscard]] std::shared_ptr<RowPrefetch> prefetch_rows(const std::vector<raft::Entry>& entries,
-                                                           WorkPool& readers) const;
+                                                           ThreadPool& readers) const;
   // Makes the changes in `batch` visible to readers, and records `last` as the applied index.
-  void commit(StoreBatch& batch, Index last) {
+  void commit_batch(StoreBatch& batch, Index last) {
     batch.commit(last);
     // Set `applied` first. A scan waits until RocksDB has the changes up to `applied`, and must see
-    // every row that the state machine reports after committed().
-    applied = last.value;
-    machine->committed();
+    // every row that the state machine reports after on_batch_visible().
+    applied_index = last.value;
+    machine->on_batch_visible();
   }
-  [[nodiscard]] Error unusable_error(const std::string& why) const {
-    return database_.unusable_error("group " + std::to_string(id.value) + ": " + why);
+  [[nodiscard]] Error unusable_data_dir_error(const std::string& why) const {
+    return database_.unusable_data_dir_error("group " + std::to_string(id.value) + ": " + why);
   }
   [[nodiscard]] Error inconsistency_error(const std::string& why) const {
-    return unusable_error(why + ". " + StoreDatabase::rebuild_advice(database_.path()));
+    return unusable_data_dir_error(why + ". " +
+                                   StoreDatabase::node_rebuild_instructions(database_.path()));
   }
 
   StoreDatabase& database_;
-  StoreMap::OnDamage on_damage_;
+  ColumnFamilyMap::OnCorruption on_corruption_;
   // Whether the group owns Redis keys. If not, it gets only a small row cache.
-  std::atomic<bool> has_keys_{true};
+  std::atomic<bool> owns_redis_keys_{true};
 };
 
 // =================================================================================================
@@ -197,21 +204,21 @@ class StoreGroup {
 // =================================================================================================
 
 inline StoreGroup::StoreGroup(const GroupInfo& group, StoreDatabase& database,
-                              StoreMap::OnDamage on_damage)
+                              ColumnFamilyMap::OnCorruption on_damage)
     : id(group.id),
       kind(group.kind),
-      log(database.db(), *database.families_of(id).log, database.family(state_family(id)),
-          database.families_of(id).floor,
-          store_detail::has_fixed_families(id) ? "" : ":" + std::to_string(id.value)),
+      log(database.db(), *database.families_of(id).log,
+          database.shared_family(raft_state_family(id)), database.families_of(id).log_low_watermark,
+          store_detail::uses_builtin_families(id) ? "" : ":" + std::to_string(id.value)),
       database_(database),
-      on_damage_(std::move(on_damage)) {
-  data.switch_to(wrap_generation(*database.take_generation(id)));
+      on_corruption_(std::move(on_damage)) {
+  data.switch_to(generation_from_family(*database.release_data_family(id)));
 }
 
 inline Result<raft::Restored> StoreGroup::restore_log(const MachineState& state,
                                                       std::size_t tail_size_bytes) {
   Result<std::optional<raft::HardState>> hard_state = log.hard_state();
-  if (!hard_state) return unusable_error(hard_state.error().text);
+  if (!hard_state) return unusable_data_dir_error(hard_state.error().text);
   Result<raft::Restored> restored = log.restore(state.applied_index, tail_size_bytes);
   if (!restored) return inconsistency_error(restored.error().text);
   if (*hard_state) restored->hard_state = **hard_state;
@@ -234,41 +241,43 @@ inline std::optional<std::vector<Outcome>> StoreGroup::apply_in_memory(
     const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited) {
   constexpr std::size_t kMaxEntriesInMemory = 512;
   // The limit on the total size of `entries`.
-  constexpr std::size_t kMaxBytesInMemory = 256 << 10;
-  constexpr std::size_t kMaxProducedBytesInMemory = 1 << 20;  // total size of replies and rows
-  constexpr std::size_t kMaxReadBytesInMemory = 4 << 20;      // reading this much takes a few ms
+  constexpr std::size_t kMaxEntryBytesInMemory = 256 << 10;
+  constexpr std::size_t kMaxOutputBytesInMemory = 1 << 20;  // total size of replies and rows
+  constexpr std::size_t kMaxReadBytesInMemory = 4 << 20;    // reading this much takes a few ms
   if (entries.size() > kMaxEntriesInMemory) return std::nullopt;
   std::size_t size_bytes = 0;
   for (const raft::Entry& entry : entries) size_bytes += entry.size_bytes();
-  if (size_bytes > kMaxBytesInMemory) return std::nullopt;
-  const std::shared_ptr<const StoreGeneration> generation = data.now();
-  StoreBatch batch(generation->buffer(), generation->in_memory(), changes, kMaxReadBytesInMemory);
+  if (size_bytes > kMaxEntryBytesInMemory) return std::nullopt;
+  const std::shared_ptr<const DataGeneration> generation = data.current();
+  StoreBatch batch(generation->write_buffer(), generation->memory_view(), batch_changes,
+                   kMaxReadBytesInMemory);
   Result<std::vector<Outcome>> outcomes =
-      machine->apply(batch, entries, {awaited, kMaxProducedBytesInMemory, true});
+      machine->apply(batch, entries, {awaited, kMaxOutputBytesInMemory, true});
   if (batch.has_incomplete_read() || !outcomes) return std::nullopt;
-  commit(batch, entries.back().index);
+  commit_batch(batch, entries.back().index);
   return std::move(*outcomes);
 }
 
 inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
-    const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, WorkPool& readers,
+    const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, ThreadPool& readers,
     std::function<bool()> write_out) {
-  const std::shared_ptr<const StoreGeneration> generation = data.now();
-  StoreBatch batch(generation->buffer(), generation->cached(), changes);
+  const std::shared_ptr<const DataGeneration> generation = data.current();
+  StoreBatch batch(generation->write_buffer(), generation->file_cache_view(), batch_changes);
   std::shared_ptr<RowPrefetch> prefetch;
-  batch.fall_back_to(generation->on_disk(), [&] { prefetch = prefetch_rows(entries, readers); });
-  batch.allow_scans(std::move(write_out));
+  batch.enable_disk_fallback(generation->disk_view(),
+                             [&] { prefetch = prefetch_rows(entries, readers); });
+  batch.enable_scans(std::move(write_out));
   Result<std::vector<Outcome>> outcomes = machine->apply(batch, entries, {awaited});
   if (prefetch != nullptr)
     prefetch->next_key_index = prefetch->keys.size();  // stop the prefetching threads
   const std::string name = "group " + std::to_string(id.value);
-  if (!batch.failure().ok()) {
-    return Error{name + " could not be read: " + batch.failure().ToString()};
+  if (!batch.last_read_error().ok()) {
+    return Error{name + " could not be read: " + batch.last_read_error().ToString()};
   }
   if (!outcomes) return Error{name + ": " + outcomes.error().text};
   changed_bytes = 0;
-  for (const RowTable::Row& row : changes) changed_bytes += row.size_bytes();
-  commit(batch, entries[outcomes->size() - 1].index);
+  for (const RowTable::Row& row : batch_changes) changed_bytes += row.size_bytes();
+  commit_batch(batch, entries[outcomes->size() - 1].index);
   return outcomes;
 }
 
@@ -276,17 +285,17 @@ inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
 // would wait for the disk one after the other. Prefetching only fills the caches, so it can't
 // change a result. Half of the readers stay free for clients.
 inline std::shared_ptr<StoreGroup::RowPrefetch> StoreGroup::prefetch_rows(
-    const std::vector<raft::Entry>& entries, WorkPool& readers) const {
+    const std::vector<raft::Entry>& entries, ThreadPool& readers) const {
   constexpr std::size_t kMaxPrefetchBytes = 8 << 20;
   auto rows = std::make_shared<RowPrefetch>();
-  rows->keys = machine->rows_to_read(entries);
+  rows->keys = machine->rows_to_prefetch(entries);
   const std::size_t others = rows->keys.size() - std::min<std::size_t>(rows->keys.size(), 1);
-  for (std::size_t i = 0; i < std::min(others, readers.size() / 2); ++i) {
-    readers.post([rows, generation = data.now()] {
+  for (std::size_t i = 0; i < std::min(others, readers.thread_count() / 2); ++i) {
+    readers.post([rows, generation = data.current()] {
       for (std::size_t at = rows->next_key_index++; at < rows->keys.size();
            at = rows->next_key_index++) {
         std::string value;
-        (void)generation->on_disk().get(rows->keys[at], value);
+        (void)generation->disk_view().get(rows->keys[at], value);
         rows->size_bytes += value.size();
         if (rows->size_bytes > kMaxPrefetchBytes) return;
       }
@@ -324,13 +333,13 @@ class StoreGroups {
 
 // Returns all column families of the database. It appends the owners of the data families to
 // `generations`; the returned handles stay valid while the caller keeps that vector.
-[[nodiscard]] inline std::vector<rocksdb::ColumnFamilyHandle*> all_families(
+[[nodiscard]] inline std::vector<rocksdb::ColumnFamilyHandle*> all_column_families(
     const StoreDatabase& database, const StoreGroups& groups,
-    std::vector<std::shared_ptr<const StoreGeneration>>& generations) {
-  std::vector<rocksdb::ColumnFamilyHandle*> families = database.fixed_families();
+    std::vector<std::shared_ptr<const DataGeneration>>& generations) {
+  std::vector<rocksdb::ColumnFamilyHandle*> families = database.permanent_families();
   for (const StoreGroup& group : groups) {
-    generations.push_back(group.data.now());
-    families.push_back(&generations.back()->family());
+    generations.push_back(group.data.current());
+    families.push_back(&generations.back()->column_family());
   }
   return families;
 }

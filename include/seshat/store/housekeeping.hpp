@@ -2,7 +2,7 @@
 // seshat/store/housekeeping.hpp - tidies up a store once a second: it notes emptied databases, and
 // frees memory and disk space after the last write.
 //
-// Threads: free_when_idle(): one; otherwise any. The work itself runs where `post` puts it.
+// Threads: reclaim_space_if_idle(): one; otherwise any. The work itself runs where `post` puts it.
 #ifndef SESHAT_STORE_HOUSEKEEPING_HPP
 #define SESHAT_STORE_HOUSEKEEPING_HPP
 
@@ -32,45 +32,46 @@ namespace seshat {
 class StoreHousekeeping {
  public:
   // A function that queues slow background work. The work is dropped if the store stops or fails.
-  using Post = std::function<void(std::function<void()>)>;
+  using PostWork = std::function<void(std::function<void()>)>;
 
-  StoreHousekeeping(StoreDatabase& database, const StoreGroups& groups, Post post)
-      : database_(database), groups_(groups), post_(std::move(post)) {}
+  StoreHousekeeping(StoreDatabase& database, const StoreGroups& groups, PostWork post)
+      : database_(database), groups_(groups), post_background_work_(std::move(post)) {}
 
   // Lets compactions remove the rows of emptied databases, once the FLUSHDB or FLUSHALL is durable.
   void update_dead_databases() {
     for (const StoreGroup& group : groups_) {
       if (group.id == kSystemGroup) continue;
-      const std::shared_ptr<const StoreGeneration> generation = group.data.now();
+      const std::shared_ptr<const DataGeneration> generation = group.data.current();
       std::string storage;
       MachineState state;
-      const StoreMap written(db(), generation->family(), ReadFrom::kDisk);
-      if (read_data_state(written, storage, state) != Lookup::kFound) continue;
+      const ColumnFamilyMap written(db(), generation->column_family(), ReadTier::kDisk);
+      if (read_machine_state(written, storage, state) != Lookup::kFound) continue;
       if (state.applied_index > Index{group.durable_applied_index}) continue;  // not durable yet
-      database_.families_of(group.id).dead_databases->note_durable(state);
+      database_.families_of(group.id).dead_databases->update_from_durable_state(state);
     }
   }
 
   // Flushes all memtables, which frees their memory and the WAL, and removes deleted log entries
   // from the disk. It blocks. Any thread may call it.
-  void flush_all() {
-    std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps column families alive
-    database_.flush_if_room(all_families(database_, groups_, generations));
-    for (StoreGroup& group : groups_) group.reclaim_log();
+  void flush_and_reclaim_space() {
+    std::vector<std::shared_ptr<const DataGeneration>> generations;  // keeps column families alive
+    database_.try_flush_memtables(all_column_families(database_, groups_, generations));
+    for (StoreGroup& group : groups_) group.reclaim_log_space();
     release_free_memory();
   }
 
   // Frees memory and disk space once five consecutive calls of this function have seen no log
   // write. Otherwise memtables and malloc would keep their memory forever after a burst of writes.
-  void free_when_idle(const StoreStats& stats) {
+  void reclaim_space_if_idle(const StoreStats& stats) {
     constexpr int kIdleCallsBeforeFreeing = 5;
     constexpr std::uint64_t kMinBytesToFree = 8 << 20;
-    const bool is_idle = std::exchange(last_log_batch_count_, stats.batches) == stats.batches;
+    const bool is_idle =
+        std::exchange(last_log_batch_count_, stats.log_write_batches) == stats.log_write_batches;
     idle_call_count_ = is_idle ? std::min(idle_call_count_, kIdleCallsBeforeFreeing) + 1 : 0;
     if (idle_call_count_ != kIdleCallsBeforeFreeing) return;
-    post_([this, is_worth_flushing = stats.write_buffers_bytes >= kMinBytesToFree] {
-      if (is_worth_flushing) return flush_all();
-      for (StoreGroup& group : groups_) group.reclaim_log();
+    post_background_work_([this, is_worth_flushing = stats.write_buffers_bytes >= kMinBytesToFree] {
+      if (is_worth_flushing) return flush_and_reclaim_space();
+      for (StoreGroup& group : groups_) group.reclaim_log_space();
     });
   }
 
@@ -79,9 +80,10 @@ class StoreHousekeeping {
 
   StoreDatabase& database_;
   const StoreGroups& groups_;
-  const Post post_;
+  const PostWork post_background_work_;
   std::uint64_t last_log_batch_count_ = 0;
-  int idle_call_count_ = 0;  // consecutive calls of free_when_idle() that saw no new log write
+  int idle_call_count_ =
+      0;  // consecutive calls of reclaim_space_if_idle() that saw no new log write
 };
 
 }  // namespace seshat

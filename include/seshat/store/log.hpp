@@ -14,7 +14,7 @@
 // record, and store/compaction.hpp frees the space later. The base also records its term, which
 // is the last term of the log if the log is empty after a snapshot.
 //
-// Threads: one thread writes: add(), cut(), restart(). Any thread may read, and applied entries
+// Threads: one thread writes: add(), cut(), reset_to_snapshot(). Any thread may read, and applied entries
 //          even during a write, because they never change.
 #ifndef SESHAT_STORE_LOG_HPP
 #define SESHAT_STORE_LOG_HPP
@@ -57,21 +57,21 @@ namespace seshat::store_detail {
 // is valid up to the start of the next one. Replacing entries from 45 on therefore leaves row 42
 // unchanged, and a concurrent reader still finds the committed entries in it.
 
-inline constexpr std::string_view kLogPrefix = "log:";
-inline constexpr std::size_t kLogDigits = 20;
+inline constexpr std::string_view kLogKeyPrefix = "log:";
+inline constexpr std::size_t kLogIndexDigits = 20;
 
 struct LogKey {
-  std::array<char, kLogPrefix.size() + kLogDigits> bytes;
+  std::array<char, kLogKeyPrefix.size() + kLogIndexDigits> bytes;
   [[nodiscard]] rocksdb::Slice slice() const { return {bytes.data(), bytes.size()}; }
 };
 
 // Returns the key of the row that starts with the entry `first`.
 [[nodiscard]] LogKey log_key(Index first);
 // Returns the index of the first entry in the row `key`, or nullopt if `key` is not a log key.
-[[nodiscard]] std::optional<Index> log_index(rocksdb::Slice key);
+[[nodiscard]] std::optional<Index> parse_log_key(rocksdb::Slice key);
 
 // Returns how many entries at the front of `entries` go into one row. `entries` must not be empty.
-[[nodiscard]] std::size_t log_row_entry_count(std::span<const raft::Entry> entries);
+[[nodiscard]] std::size_t entries_fitting_in_row(std::span<const raft::Entry> entries);
 
 // Returns an iterator over the rows of `log` that does not fill the block cache.
 [[nodiscard]] std::unique_ptr<rocksdb::Iterator> log_row_iterator(rocksdb::DB& db,
@@ -81,7 +81,7 @@ struct LogKey {
 [[nodiscard]] Result<Index> last_stored_index(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log);
 
 // Returns "log entry N", for error messages.
-[[nodiscard]] inline std::string name_of(Index entry) {
+[[nodiscard]] inline std::string describe_entry(Index entry) {
   return "log entry " + std::to_string(entry.value);
 }
 
@@ -102,55 +102,56 @@ class LogReader {
   [[nodiscard]] Result<void> read_row();
   // Moves the iterator to the next row, and drops the log entries in `row_entries_` that the next
   // row has overwritten: those from its first index on.
-  [[nodiscard]] Result<void> trim_row() {
+  [[nodiscard]] Result<void> drop_overwritten_entries() {
     row_iterator_->Next();
     if (!row_iterator_->status().ok()) return read_error();
-    is_row_trimmed_ = true;
+    has_dropped_overwritten_ = true;
     const std::optional<Index> next_row_start =
-        row_iterator_->Valid() ? log_index(row_iterator_->key()) : std::nullopt;
-    if (next_row_start && *next_row_start - next_index_ < row_entries_.size() - position_)
-      row_entries_.resize(position_ + (*next_row_start - next_index_));
+        row_iterator_->Valid() ? parse_log_key(row_iterator_->key()) : std::nullopt;
+    if (next_row_start && *next_row_start - next_index_ < row_entries_.size() - position_in_row_)
+      row_entries_.resize(position_in_row_ + (*next_row_start - next_index_));
     return {};
   }
   [[nodiscard]] Error read_error() const {
-    return Error{name_of(next_index_) + " can't be read: " + row_iterator_->status().ToString()};
+    return Error{describe_entry(next_index_) +
+                 " can't be read: " + row_iterator_->status().ToString()};
   }
 
-  // The iterator points at the row decoded into `row_entries_`, or at the next row after trim_row().
+  // The iterator points at the row decoded into `row_entries_`, or at the next row after drop_overwritten_entries().
   std::unique_ptr<rocksdb::Iterator> row_iterator_;
   Index next_index_;
   std::vector<raft::Entry> row_entries_;
-  std::size_t position_ = 0;  // position of the next entry in `row_entries_`
-  // Whether trim_row() has already dropped the overwritten entries from `row_entries_`.
-  bool is_row_trimmed_ = true;
+  std::size_t position_in_row_ = 0;  // position of the next entry in `row_entries_`
+  // Whether drop_overwritten_entries() has already dropped the overwritten entries from `row_entries_`.
+  bool has_dropped_overwritten_ = true;
 };
 
 // Returns the key of the row that starts with the entry `first`. The index is padded with zeros to
 // a fixed width, so that keys sort by index.
 inline LogKey log_key(Index first) {
   LogKey key;
-  std::copy(kLogPrefix.begin(), kLogPrefix.end(), key.bytes.begin());
+  std::copy(kLogKeyPrefix.begin(), kLogKeyPrefix.end(), key.bytes.begin());
   std::uint64_t left = first.value;
-  for (std::size_t at = key.bytes.size(); at > kLogPrefix.size(); left /= 10) {
+  for (std::size_t at = key.bytes.size(); at > kLogKeyPrefix.size(); left /= 10) {
     key.bytes[--at] = static_cast<char>('0' + left % 10);
   }
   return key;
 }
 
-inline std::optional<Index> log_index(rocksdb::Slice key) {
+inline std::optional<Index> parse_log_key(rocksdb::Slice key) {
   const std::string_view text(key.data(), key.size());
-  if (text.size() != kLogPrefix.size() + kLogDigits || !text.starts_with(kLogPrefix)) {
+  if (text.size() != kLogKeyPrefix.size() + kLogIndexDigits || !text.starts_with(kLogKeyPrefix)) {
     return std::nullopt;
   }
   Index index;
-  for (const char digit : text.substr(kLogPrefix.size())) {
+  for (const char digit : text.substr(kLogKeyPrefix.size())) {
     if (digit < '0' || digit > '9') return std::nullopt;
     index.value = index.value * 10 + static_cast<unsigned char>(digit - '0');
   }
   return index;
 }
 
-inline std::size_t log_row_entry_count(std::span<const raft::Entry> entries) {
+inline std::size_t entries_fitting_in_row(std::span<const raft::Entry> entries) {
   constexpr std::size_t kMaxLogRowBytes = 64 << 10;
   std::size_t size_bytes = entries.front().size_bytes();
   std::size_t length = 1;
@@ -172,9 +173,9 @@ inline std::unique_ptr<rocksdb::Iterator> log_row_iterator(rocksdb::DB& db,
 
 // Decodes the entries in the iterator's current row.
 inline Result<std::vector<raft::Entry>> decode_current_row(const rocksdb::Iterator& at) {
-  const std::optional<Index> first = log_index(at.key());
+  const std::optional<Index> first = parse_log_key(at.key());
   if (!first) return Error{"the log contains a key that does not belong to a log entry"};
-  const std::string name = name_of(*first);
+  const std::string name = describe_entry(*first);
   const rocksdb::Slice value = at.value();
   auto entries = codec::decode_entries(std::string_view(value.data(), value.size()));
   if (!entries) return Error{name + ": " + entries.error().text};
@@ -194,27 +195,27 @@ inline Result<Index> last_stored_index(rocksdb::DB& db, rocksdb::ColumnFamilyHan
 }
 
 inline Result<raft::Entry> LogReader::next() {
-  if (!is_row_trimmed_) {
-    if (Result<void> found = trim_row(); !found) return found.error();
+  if (!has_dropped_overwritten_) {
+    if (Result<void> found = drop_overwritten_entries(); !found) return found.error();
   }
-  if (position_ == row_entries_.size()) {
+  if (position_in_row_ == row_entries_.size()) {
     if (Result<void> read = read_row(); !read) return read.error();
   }
   next_index_ = next_index_ + 1;
-  return std::move(row_entries_[position_++]);
+  return std::move(row_entries_[position_in_row_++]);
 }
 
 inline Result<void> LogReader::read_row() {
   if (!row_iterator_->status().ok()) return read_error();
-  if (!row_iterator_->Valid()) return Error{name_of(next_index_) + " is missing"};
+  if (!row_iterator_->Valid()) return Error{describe_entry(next_index_) + " is missing"};
   auto entries = decode_current_row(*row_iterator_);
   if (!entries) return entries.error();
   row_entries_ = std::move(*entries);
   const Index first = row_entries_.front().index;
   if (first > next_index_ || next_index_ - first >= row_entries_.size())
-    return Error{name_of(next_index_) + " is missing"};
-  position_ = next_index_ - first;
-  is_row_trimmed_ = false;
+    return Error{describe_entry(next_index_) + " is missing"};
+  position_in_row_ = next_index_ - first;
+  has_dropped_overwritten_ = false;
   return {};
 }
 
@@ -226,36 +227,36 @@ namespace seshat {
 // log into segments of about 256 KB, and takes 16 bytes of memory for each.
 //
 //   base │ segment │ segment │ ... │    Each segment records the total size up to its last entry.
-//        └ start_bytes_        end ┘    Entries within a segment count as equally large.
-class LogSize {
+//        └ start_offset_        end ┘    Entries within a segment count as equally large.
+class LogSizeEstimator {
  public:
-  LogSize() = default;
+  LogSizeEstimator() = default;
   // Starts with an empty log whose first entry will follow `base`.
-  explicit LogSize(Index base) : base_(base) {}
+  explicit LogSizeEstimator(Index base) : last_compacted_index_(base) {}
 
-  [[nodiscard]] std::uint64_t size_bytes() const { return end_bytes() - start_bytes_; }
+  [[nodiscard]] std::uint64_t size_bytes() const { return end_offset() - start_offset_; }
   // Returns the last entry to delete so that `keep_size_bytes` or slightly more remain. If the log
   // is already that small, returns the index before its first entry.
-  [[nodiscard]] Index cut_point(std::uint64_t keep_size_bytes) const {
-    if (size_bytes() <= keep_size_bytes) return base_;
-    const std::uint64_t until_bytes = end_bytes() - keep_size_bytes;
+  [[nodiscard]] Index last_index_to_compact(std::uint64_t keep_size_bytes) const {
+    if (size_bytes() <= keep_size_bytes) return last_compacted_index_;
+    const std::uint64_t until_bytes = end_offset() - keep_size_bytes;
     const auto beyond = std::partition_point(
         segments_.begin(), segments_.end(),
-        [=](const Segment& segment) { return segment.end_bytes <= until_bytes; });
+        [=](const Segment& segment) { return segment.end_offset <= until_bytes; });
     return segment_before(static_cast<std::size_t>(beyond - segments_.begin())).last;
   }
   // Returns the size of the entries up to and including `last`.
-  [[nodiscard]] std::uint64_t size_until(Index last) const {
-    return last <= base_ ? 0 : end_offset_of(last) - start_bytes_;
+  [[nodiscard]] std::uint64_t bytes_through_index(Index last) const {
+    return last <= last_compacted_index_ ? 0 : end_offset_of(last) - start_offset_;
   }
 
   // Records that `size_bytes` of entries were appended, up to and including `last`.
-  void add(Index last, std::uint64_t size_bytes) {
+  void record_append(Index last, std::uint64_t size_bytes) {
     const std::size_t count = segments_.size();
     const bool full =
         count == 0 ||
-        segments_.back().end_bytes - segment_before(count - 1).end_bytes >= kSegmentSizeBytes;
-    const std::uint64_t end = end_bytes() + size_bytes;
+        segments_.back().end_offset - segment_before(count - 1).end_offset >= kSegmentSizeBytes;
+    const std::uint64_t end = end_offset() + size_bytes;
     if (full) {
       segments_.push_back({last, end});
     } else {
@@ -263,17 +264,17 @@ class LogSize {
     }
   }
   // Records that the entries after `last` were removed.
-  void truncate(Index last) {
+  void truncate_suffix(Index last) {
     const std::uint64_t end = end_offset_of(last);
     while (!segments_.empty() && segment_before(segments_.size() - 1).last >= last)
       segments_.pop_back();
     if (!segments_.empty() && segments_.back().last > last) segments_.back() = {last, end};
   }
   // Records that the entries up to and including `base` were removed.
-  void cut(Index base) {
-    start_bytes_ = end_offset_of(base);
+  void truncate_prefix(Index base) {
+    start_offset_ = end_offset_of(base);
     while (!segments_.empty() && segments_.front().last <= base) segments_.pop_front();
-    base_ = base;
+    last_compacted_index_ = base;
   }
 
  private:
@@ -283,35 +284,35 @@ class LogSize {
   // A run of consecutive log entries, and the byte offset at which it ends.
   struct Segment {
     Index last;  // last entry of the segment
-    std::uint64_t end_bytes;
+    std::uint64_t end_offset;
   };
 
   // Returns the byte offset at which the last log entry ends.
-  [[nodiscard]] std::uint64_t end_bytes() const {
-    return segments_.empty() ? start_bytes_ : segments_.back().end_bytes;
+  [[nodiscard]] std::uint64_t end_offset() const {
+    return segments_.empty() ? start_offset_ : segments_.back().end_offset;
   }
   // Returns the segment before segment `i`. For i == 0, returns an empty one at the log's start.
   [[nodiscard]] Segment segment_before(std::size_t i) const {
-    return i == 0 ? Segment{base_, start_bytes_} : segments_[i - 1];
+    return i == 0 ? Segment{last_compacted_index_, start_offset_} : segments_[i - 1];
   }
   // Estimates the byte offset at which entry `index` ends, by interpolating within its segment.
   [[nodiscard]] std::uint64_t end_offset_of(Index index) const {
     const auto found =
         std::partition_point(segments_.begin(), segments_.end(),
                              [=](const Segment& segment) { return segment.last < index; });
-    if (found == segments_.end()) return end_bytes();
+    if (found == segments_.end()) return end_offset();
     const Segment from = segment_before(static_cast<std::size_t>(found - segments_.begin()));
-    if (index <= from.last) return from.end_bytes;
+    if (index <= from.last) return from.end_offset;
     const double part =
         static_cast<double>(index - from.last) / static_cast<double>(found->last - from.last);
-    return from.end_bytes + static_cast<std::uint64_t>(
-                                part * static_cast<double>(found->end_bytes - from.end_bytes));
+    return from.end_offset + static_cast<std::uint64_t>(
+                                 part * static_cast<double>(found->end_offset - from.end_offset));
   }
 
   // The index before the first entry of the log.
-  Index base_;
+  Index last_compacted_index_;
   // The byte offset at which the log begins. It grows when the log is compacted.
-  std::uint64_t start_bytes_ = 0;
+  std::uint64_t start_offset_ = 0;
   std::deque<Segment> segments_;
 };
 
@@ -324,23 +325,23 @@ class StoreLog {
   };
 
   // The last entry that log compaction has deleted; all zero if there is none.
-  struct Base {
+  struct IndexAndTerm {
     Index index;
     Term term;
   };
 
   StoreLog(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, rocksdb::ColumnFamilyHandle& state,
-           std::shared_ptr<LogFloor> floor, const std::string& key_suffix)
+           std::shared_ptr<LogLowWatermark> floor, const std::string& key_suffix)
       : db_(db),
         log_family_(log),
         state_family_(state),
-        state_key_("state" + key_suffix),
-        base_key_("base" + key_suffix),
-        floor_(std::move(floor)) {}
+        hard_state_key_("state" + key_suffix),
+        last_compacted_key_("base" + key_suffix),
+        low_watermark_(std::move(floor)) {}
 
   // Reads the log's first and last index from disk. Call it before any other function.
   [[nodiscard]] Result<void> load();
-  [[nodiscard]] Index first_index() const { return base().index + 1; }
+  [[nodiscard]] Index first_index() const { return last_compacted().index + 1; }
   // Returns the index of the last entry, or first_index() - 1 if the log is empty.
   [[nodiscard]] Index last_index() const {
     const std::lock_guard lock(mutex_);
@@ -349,41 +350,41 @@ class StoreLog {
   // Returns the approximate size of all entries.
   [[nodiscard]] std::uint64_t size_bytes() const {
     const std::lock_guard lock(mutex_);
-    return size_.size_bytes();
+    return size_estimator_.size_bytes();
   }
   // Returns the last entry to delete so that about `keep_size_bytes` remain.
-  [[nodiscard]] Index cut_point(std::uint64_t keep_size_bytes) const {
+  [[nodiscard]] Index last_index_to_compact(std::uint64_t keep_size_bytes) const {
     const std::lock_guard lock(mutex_);
-    return size_.cut_point(keep_size_bytes);
+    return size_estimator_.last_index_to_compact(keep_size_bytes);
   }
   // Returns the approximate size of the entries up to and including `last`.
-  [[nodiscard]] std::uint64_t size_until(Index last) const {
+  [[nodiscard]] std::uint64_t bytes_through_index(Index last) const {
     const std::lock_guard lock(mutex_);
-    return size_.size_until(last);
+    return size_estimator_.bytes_through_index(last);
   }
 
   // Adds the entries and hard state of `write` to `batch`, with deletions of the conflicting
   // entries that they replace. last_index() changes at once, so the caller must write the batch.
-  [[nodiscard]] rocksdb::Status add(const raft::Write& write, rocksdb::WriteBatch& batch);
+  [[nodiscard]] rocksdb::Status append(const raft::Write& write, rocksdb::WriteBatch& batch);
   // Compacts the log: adds a record to `batch` that marks all entries up to `to` as deleted.
-  // first_index() changes at once; disk space is freed after on_cut_durable(). Returns false if
+  // first_index() changes at once; disk space is freed after on_compaction_durable(). Returns false if
   // there is nothing to delete.
-  [[nodiscard]] Result<bool> cut(Index to, rocksdb::WriteBatch& batch);
+  [[nodiscard]] Result<bool> compact_through(Index to, rocksdb::WriteBatch& batch);
   // Empties the log by adding writes to `batch`. The log's next entry will follow `base`.
-  [[nodiscard]] rocksdb::Status restart(Base base, rocksdb::WriteBatch& batch);
-  // Allows reclaim() to remove the entries below `first` from disk. Call it once cut() is durable.
-  void on_cut_durable(Index first) { durable_base_index_ = first.value - 1; }
+  [[nodiscard]] rocksdb::Status reset_to_snapshot(IndexAndTerm base, rocksdb::WriteBatch& batch);
+  // Allows reclaim_disk_space() to remove the entries below `first` from disk. Call it once cut() is durable.
+  void on_compaction_durable(Index first) { durable_compacted_index_ = first.value - 1; }
   // Allows the log rows before index `first` to be removed from disk. Call it once the writes of
-  // restart() are durable.
-  void on_restart_durable(Index first) {
-    floor_->raise(store_detail::log_key(first).slice().ToString());
+  // reset_to_snapshot() are durable.
+  void on_reset_durable(Index first) {
+    low_watermark_->advance_to(store_detail::log_key(first).slice().ToString());
   }
   // Frees the disk space of the entries that log compaction has deleted. Blocks on the disk.
-  void reclaim(std::uint64_t min_compaction_bytes) {
+  void reclaim_disk_space(std::uint64_t min_compaction_bytes) {
     // Drop only the RocksDB rows before the row with the last deleted entry. Dropping everything
     // before the first live entry would be unsafe, because that entry's row may not be durable yet.
-    raise_floor_to_row_of(Index{durable_base_index_});
-    store_detail::reclaim(db_, log_family_, floor_->key(), min_compaction_bytes);
+    advance_watermark_to_row(Index{durable_compacted_index_});
+    store_detail::reclaim_log_space(db_, log_family_, low_watermark_->key(), min_compaction_bytes);
   }
 
   [[nodiscard]] Result<std::optional<raft::HardState>> hard_state() const;
@@ -392,8 +393,8 @@ class StoreLog {
   [[nodiscard]] Result<raft::Restored> restore(Index applied, std::size_t tail_size_bytes) const;
   // Returns the entries from `fetch.from` on, within the limits of `fetch`, and the term of the
   // entry before them. Returns no entries if they have been deleted.
-  [[nodiscard]] Result<FetchedEntries> read(const raft::Fetch& fetch) const {
-    Result<FetchedEntries> fetched = read_from(fetch);
+  [[nodiscard]] Result<FetchedEntries> read_entries(const raft::Fetch& fetch) const {
+    Result<FetchedEntries> fetched = read_entries_unchecked(fetch);
     // Discard the result if log compaction deleted these entries during the read. It could be
     // incomplete, or contain stale entries that had been overwritten after a conflict.
     if (fetch.from < first_index()) return FetchedEntries{};
@@ -401,33 +402,34 @@ class StoreLog {
   }
 
  private:
-  static constexpr std::size_t kSizeEstimateRanges =
-      64;  // number of key ranges that load_size() measures
+  static constexpr std::size_t kSizeEstimateRangeCount =
+      64;  // number of key ranges that estimate_initial_size() measures
 
   // Returns the index and term of the last entry that log compaction has deleted.
-  [[nodiscard]] Base base() const {
+  [[nodiscard]] IndexAndTerm last_compacted() const {
     const std::lock_guard lock(mutex_);
-    return base_;
+    return last_compacted_;
   }
   // Loads the log's base: the index and term of the entry that precedes the log.
-  [[nodiscard]] Result<void> load_base() {
+  [[nodiscard]] Result<void> load_last_compacted() {
     std::string bytes;
     const rocksdb::Status status =
-        db_.Get(rocksdb::ReadOptions(), &state_family_, base_key_, &bytes);
+        db_.Get(rocksdb::ReadOptions(), &state_family_, last_compacted_key_, &bytes);
     if (status.IsNotFound()) return {};
     if (!status.ok()) return Error{"the log's base can't be read: " + status.ToString()};
     Result<raft::Entry> base = codec::decode_entry(bytes);
     if (!base) return Error{"the log's base: " + base.error().text};
-    base_ = {base->index, base->term};
+    last_compacted_ = {base->index, base->term};
     return {};
   }
-  // Initializes `size_` with an estimate of the log's size on disk.
-  void load_size();
-  void raise_floor_to_row_of(Index index);
+  // Initializes `size_estimator_` with an estimate of the log's size on disk.
+  void estimate_initial_size();
+  void advance_watermark_to_row(Index index);
   // Records the first index of each new term in `entries`, and forgets the terms that they
   // overwrite.
   void record_term_starts(std::span<const raft::Entry> entries) {
-    std::erase_if(term_starts_, [&](Base start) { return start.index >= entries.front().index; });
+    std::erase_if(term_starts_,
+                  [&](IndexAndTerm start) { return start.index >= entries.front().index; });
     for (const raft::Entry& entry : entries) {
       const bool is_new = term_starts_.empty() || term_starts_.back().term != entry.term;
       if (is_new) term_starts_.push_back({entry.index, entry.term});
@@ -435,53 +437,53 @@ class StoreLog {
   }
   // Returns the term of entry `index`, from memory if possible: reading a large entry would delay
   // the next log write. Only the writing thread may call it.
-  [[nodiscard]] Result<Term> term_of_new_base(Index index) {
+  [[nodiscard]] Result<Term> term_at_compaction_point(Index index) {
     while (term_starts_.size() > 1 && term_starts_[1].index <= index) term_starts_.pop_front();
     const bool is_known = !term_starts_.empty() && term_starts_.front().index <= index;
     return is_known ? term_starts_.front().term : term_of(index);
   }
-  [[nodiscard]] rocksdb::Status add(std::span<const raft::Entry> entries,
-                                    rocksdb::WriteBatch& batch);
+  [[nodiscard]] rocksdb::Status append(std::span<const raft::Entry> entries,
+                                       rocksdb::WriteBatch& batch);
   // Adds the record of `base`, the last deleted entry, to `batch`. `base` may be in the middle of a
   // row, which older releases would misreport as missing entries. So the record has a format
   // version that those releases refuse.
-  [[nodiscard]] rocksdb::Status put_base(Base base, rocksdb::WriteBatch& batch) {
+  [[nodiscard]] rocksdb::Status put_last_compacted(IndexAndTerm base, rocksdb::WriteBatch& batch) {
     std::string bytes;
     codec::encode(raft::Entry{base.term, base.index, raft::EntryType::kNoOp, nullptr}, bytes,
-                  kDatabasesRecordVersion);
-    return batch.Put(&state_family_, base_key_, bytes);
+                  kBaselineRecordVersion);
+    return batch.Put(&state_family_, last_compacted_key_, bytes);
   }
-  [[nodiscard]] store_detail::LogReader reader(Index from) const {
+  [[nodiscard]] store_detail::LogReader reader_starting_at(Index from) const {
     return {db_, log_family_, from};
   }
   [[nodiscard]] Result<Term> term_of(Index index) const {
-    if (const Base at = base(); index == at.index) return at.term;
-    const Result<raft::Entry> entry = reader(index).next();
+    if (const IndexAndTerm at = last_compacted(); index == at.index) return at.term;
+    const Result<raft::Entry> entry = reader_starting_at(index).next();
     if (!entry) return entry.error();
     return entry->term;
   }
   // Reads the entries that `fetch` asks for. Stops at its size limit, but not before the first
   // entry.
-  [[nodiscard]] Result<FetchedEntries> read_from(const raft::Fetch& fetch) const;
+  [[nodiscard]] Result<FetchedEntries> read_entries_unchecked(const raft::Fetch& fetch) const;
   [[nodiscard]] Result<Index> tail_start_index(Index applied, std::size_t size_bytes) const;
 
   rocksdb::DB& db_;
   rocksdb::ColumnFamilyHandle& log_family_;
   rocksdb::ColumnFamilyHandle& state_family_;
-  const std::string state_key_;
-  const std::string base_key_;
+  const std::string hard_state_key_;
+  const std::string last_compacted_key_;
   // The lowest RocksDB key of this log that is still needed.
-  std::shared_ptr<LogFloor> floor_;
+  std::shared_ptr<LogLowWatermark> low_watermark_;
   // The index of the last entry that a durable log compaction has removed.
-  std::atomic<std::uint64_t> durable_base_index_{0};
+  std::atomic<std::uint64_t> durable_compacted_index_{0};
   // The first entry of each term that add() has seen. Only the writing thread uses it.
-  std::deque<Base> term_starts_;
+  std::deque<IndexAndTerm> term_starts_;
   mutable std::mutex mutex_;  // guards the members below; only the writing thread changes them
-  Base base_;
+  IndexAndTerm last_compacted_;
   Index last_index_;
-  LogSize size_;
+  LogSizeEstimator size_estimator_;
   // A reusable buffer for encoding log entries.
-  std::string scratch_;
+  std::string encode_buffer_;
 };
 
 // =================================================================================================
@@ -489,51 +491,53 @@ class StoreLog {
 // =================================================================================================
 
 inline Result<void> StoreLog::load() {
-  if (Result<void> found = load_base(); !found) return found;
+  if (Result<void> found = load_last_compacted(); !found) return found;
   const Result<Index> last = store_detail::last_stored_index(db_, log_family_);
   if (!last) return last.error();
-  last_index_ = std::max(*last, base_.index);
-  if (last_index_ > base_.index) {
-    if (Result<raft::Entry> first = reader(base_.index + 1).next(); !first) return first.error();
+  last_index_ = std::max(*last, last_compacted_.index);
+  if (last_index_ > last_compacted_.index) {
+    if (Result<raft::Entry> first = reader_starting_at(last_compacted_.index + 1).next(); !first)
+      return first.error();
   }
-  load_size();
-  raise_floor_to_row_of(base_.index + 1);  // safe: base_ was read from disk, so it is durable
+  estimate_initial_size();
+  advance_watermark_to_row(last_compacted_.index +
+                           1);  // safe: base_ was read from disk, so it is durable
   return {};
 }
 
 // Estimates the size of the log from table metadata, without reading entries.
-inline void StoreLog::load_size() {
-  size_ = LogSize(base_.index);
-  const std::uint64_t count = last_index_ - base_.index;
-  const std::uint64_t parts = std::min<std::uint64_t>(count, kSizeEstimateRanges);
+inline void StoreLog::estimate_initial_size() {
+  size_estimator_ = LogSizeEstimator(last_compacted_.index);
+  const std::uint64_t count = last_index_ - last_compacted_.index;
+  const std::uint64_t parts = std::min<std::uint64_t>(count, kSizeEstimateRangeCount);
   rocksdb::SizeApproximationOptions options;
   options.include_files = options.include_memtables = true;
-  Index from = base_.index;
+  Index from = last_compacted_.index;
   for (std::uint64_t part = 1; part <= parts; ++part) {
-    const Index to = base_.index + count / parts * part + count % parts * part / parts;
+    const Index to = last_compacted_.index + count / parts * part + count % parts * part / parts;
     const store_detail::LogKey begin = store_detail::log_key(from + 1);
     const store_detail::LogKey end = store_detail::log_key(to + 1);
     const rocksdb::Range range{begin.slice(), end.slice()};
     std::uint64_t size_bytes = 0;
     db_.GetApproximateSizes(options, &log_family_, &range, 1, &size_bytes).PermitUncheckedError();
-    size_.add(to, size_bytes);
+    size_estimator_.record_append(to, size_bytes);
     from = to;
   }
 }
 
-inline rocksdb::Status StoreLog::add(const raft::Write& write, rocksdb::WriteBatch& batch) {
+inline rocksdb::Status StoreLog::append(const raft::Write& write, rocksdb::WriteBatch& batch) {
   rocksdb::Status status;
-  if (!write.entries.empty()) status = add(write.entries, batch);
+  if (!write.entries.empty()) status = append(write.entries, batch);
   if (status.ok() && write.hard_state) {
-    status = batch.Put(&state_family_, state_key_, codec::encode(*write.hard_state));
+    status = batch.Put(&state_family_, hard_state_key_, codec::encode(*write.hard_state));
   }
   return status;
 }
 
-inline rocksdb::Status StoreLog::add(std::span<const raft::Entry> entries,
-                                     rocksdb::WriteBatch& batch) {
+inline rocksdb::Status StoreLog::append(std::span<const raft::Entry> entries,
+                                        rocksdb::WriteBatch& batch) {
   const Index from = entries.front().index;
-  raft::require(from > base_.index && from <= last_index_ + 1,
+  raft::require(from > last_compacted_.index && from <= last_index_ + 1,
                 "a write would leave a gap in the log");
   // Delete the rows that may hold conflicting entries with single-key deletes, because a range
   // tombstone would slow down all later reads of the log. Conflicts are rare and involve few
@@ -544,70 +548,70 @@ inline rocksdb::Status StoreLog::add(std::span<const raft::Entry> entries,
   }
   {
     const std::lock_guard lock(mutex_);
-    size_.truncate(from - 1);
+    size_estimator_.truncate_suffix(from - 1);
     last_index_ = entries.back().index;
   }
   record_term_starts(entries);
   while (!entries.empty()) {
-    const auto row = entries.first(store_detail::log_row_entry_count(entries));
+    const auto row = entries.first(store_detail::entries_fitting_in_row(entries));
     const store_detail::LogKey key = store_detail::log_key(row.front().index);
-    scratch_.clear();
-    codec::encode(row, scratch_);
-    rocksdb::Status status = batch.Put(&log_family_, key.slice(), scratch_);
+    encode_buffer_.clear();
+    codec::encode(row, encode_buffer_);
+    rocksdb::Status status = batch.Put(&log_family_, key.slice(), encode_buffer_);
     if (!status.ok()) return status;
     entries = entries.subspan(row.size());
     const std::lock_guard lock(mutex_);
-    size_.add(row.back().index, key.bytes.size() + scratch_.size());
+    size_estimator_.record_append(row.back().index, key.bytes.size() + encode_buffer_.size());
   }
-  constexpr std::size_t kMaxKeptScratchBytes = 256 << 10;
-  if (scratch_.capacity() > kMaxKeptScratchBytes) std::string().swap(scratch_);
+  constexpr std::size_t kMaxKeptBufferBytes = 256 << 10;
+  if (encode_buffer_.capacity() > kMaxKeptBufferBytes) std::string().swap(encode_buffer_);
   return {};
 }
 
-inline Result<bool> StoreLog::cut(Index to, rocksdb::WriteBatch& batch) {
+inline Result<bool> StoreLog::compact_through(Index to, rocksdb::WriteBatch& batch) {
   to = std::min(to, last_index_);
-  if (to <= base_.index) return false;
-  const Result<Term> term = term_of_new_base(to);
+  if (to <= last_compacted_.index) return false;
+  const Result<Term> term = term_at_compaction_point(to);
   if (!term) return term.error();
-  const Base base{to, *term};
-  if (const rocksdb::Status status = put_base(base, batch); !status.ok()) {
+  const IndexAndTerm base{to, *term};
+  if (const rocksdb::Status status = put_last_compacted(base, batch); !status.ok()) {
     return Error{"the log's base can't be written: " + status.ToString()};
   }
   const std::lock_guard lock(mutex_);
-  base_ = base;
-  size_.cut(to);
+  last_compacted_ = base;
+  size_estimator_.truncate_prefix(to);
   return true;
 }
 
 // Allows the removal of all rows before the row that contains entry `index`. Finding that row reads
 // it from disk, which is slow if the row is large.
-inline void StoreLog::raise_floor_to_row_of(Index index) {
+inline void StoreLog::advance_watermark_to_row(Index index) {
   const auto at = store_detail::log_row_iterator(db_, log_family_);
   at->SeekForPrev(store_detail::log_key(index).slice());
-  if (at->Valid()) floor_->raise(at->key().ToString());
+  if (at->Valid()) low_watermark_->advance_to(at->key().ToString());
 }
 
 // Adds writes to `batch` that empty the log. This happens only once for each installed snapshot, so
 // a range tombstone does no harm. The tombstone covers all rows, because a row that starts before
 // `base` may contain later entries.
-inline rocksdb::Status StoreLog::restart(Base base, rocksdb::WriteBatch& batch) {
-  rocksdb::Status status = put_base(base, batch);
+inline rocksdb::Status StoreLog::reset_to_snapshot(IndexAndTerm base, rocksdb::WriteBatch& batch) {
+  rocksdb::Status status = put_last_compacted(base, batch);
   if (status.ok() && last_index_ > base.index) {
     status = batch.DeleteRange(&log_family_, store_detail::log_key(Index{0}).slice(),
                                store_detail::log_key(last_index_ + 1).slice());
   }
   term_starts_.clear();
   const std::lock_guard lock(mutex_);
-  base_ = base;
+  last_compacted_ = base;
   last_index_ = base.index;
-  size_ = LogSize(base.index);
+  size_estimator_ = LogSizeEstimator(base.index);
   return status;
 }
 
 inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
   std::string bytes;
   const rocksdb::Status status =
-      db_.Get(rocksdb::ReadOptions(), &state_family_, state_key_, &bytes);
+      db_.Get(rocksdb::ReadOptions(), &state_family_, hard_state_key_, &bytes);
   if (status.IsNotFound()) return std::optional<raft::HardState>{};
   if (!status.ok()) return Error{"term and vote can't be read: " + status.ToString()};
   Result<raft::HardState> state = codec::decode_hard_state(bytes);
@@ -622,12 +626,12 @@ inline Result<Index> StoreLog::tail_start_index(Index applied, std::size_t size_
   std::size_t gathered_bytes = 0;
   const auto at = store_detail::log_row_iterator(db_, log_family_);
   at->SeekForPrev(store_detail::log_key(applied).slice());
-  for (; from > base_.index + 1 && at->Valid(); at->Prev()) {
+  for (; from > last_compacted_.index + 1 && at->Valid(); at->Prev()) {
     gathered_bytes += at->value().size();
     if (gathered_bytes > size_bytes) break;
-    const std::optional<Index> first = store_detail::log_index(at->key());
+    const std::optional<Index> first = store_detail::parse_log_key(at->key());
     if (!first) break;
-    from = std::max(*first, base_.index + 1);
+    from = std::max(*first, last_compacted_.index + 1);
   }
   if (!at->status().ok()) return Error{"the log can't be read: " + at->status().ToString()};
   return from;
@@ -640,18 +644,18 @@ inline Result<raft::Restored> StoreLog::restore(Index applied, std::size_t tail_
     return Error{"the state machine has applied entry " + std::to_string(applied.value) +
                  ", but the log ends at " + std::to_string(last_index_.value)};
   }
-  if (applied < base_.index) {
-    return Error{"the log begins at entry " + std::to_string(base_.index.value + 1) +
+  if (applied < last_compacted_.index) {
+    return Error{"the log begins at entry " + std::to_string(last_compacted_.index.value + 1) +
                  ", but the state machine has applied only entry " + std::to_string(applied.value)};
   }
   const Result<Index> from = tail_start_index(applied, tail_size_bytes);
   if (!from) return from.error();
-  restored.first_index = base_.index + 1;
+  restored.first_index = last_compacted_.index + 1;
   restored.base_index = *from - 1;
   const Result<Term> base_term = term_of(restored.base_index);
   if (!base_term) return base_term.error();
   restored.base_term = *base_term;
-  store_detail::LogReader entries = reader(*from);
+  store_detail::LogReader entries = reader_starting_at(*from);
   for (Index index = *from; index <= last_index_; ++index) {
     Result<raft::Entry> entry = entries.next();
     if (!entry) return entry.error();
@@ -660,13 +664,14 @@ inline Result<raft::Restored> StoreLog::restore(Index applied, std::size_t tail_
   return restored;
 }
 
-inline Result<StoreLog::FetchedEntries> StoreLog::read_from(const raft::Fetch& fetch) const {
+inline Result<StoreLog::FetchedEntries> StoreLog::read_entries_unchecked(
+    const raft::Fetch& fetch) const {
   FetchedEntries fetched;
   const Result<Term> prev_log_term = term_of(fetch.from - 1);
   if (!prev_log_term) return prev_log_term.error();
   fetched.prev_log_term = *prev_log_term;
   std::size_t size_bytes = 0;
-  store_detail::LogReader entries = reader(fetch.from);
+  store_detail::LogReader entries = reader_starting_at(fetch.from);
   for (Index index = fetch.from; index <= fetch.to; ++index) {
     Result<raft::Entry> entry = entries.next();
     if (!entry) return entry.error();

@@ -91,8 +91,8 @@ struct StoreOptions {
 
 namespace store_detail {
 
-// The column families that every data directory has, as indexes into kFamilyNames.
-enum Family : std::size_t {
+// The column families that every data directory has, as indexes into kColumnFamilyNames.
+enum ColumnFamilyIndex : std::size_t {
   kDefault,
   kSystemLog,
   kSystemState,
@@ -102,21 +102,21 @@ enum Family : std::size_t {
   kDataKv,
 };
 
-inline constexpr std::array<const char*, 7> kFamilyNames{
+inline constexpr std::array<const char*, 7> kColumnFamilyNames{
     "default",         "system_raft_log", "system_raft_state", "system_data", "data_raft_log",
     "data_raft_state", "data_kv"};
 
 // Returns whether the column families of `group` exist in every data directory.
-[[nodiscard]] inline bool has_fixed_families(GroupId group) { return group <= kFirstDataGroup; }
+[[nodiscard]] inline bool uses_builtin_families(GroupId group) { return group <= kFirstDataGroup; }
 [[nodiscard]] inline std::string log_family_name(GroupId group) {
-  if (!has_fixed_families(group)) return "group_" + std::to_string(group.value) + "_log";
-  return kFamilyNames[group == kSystemGroup ? kSystemLog : kDataLog];
+  if (!uses_builtin_families(group)) return "group_" + std::to_string(group.value) + "_log";
+  return kColumnFamilyNames[group == kSystemGroup ? kSystemLog : kDataLog];
 }
 // Returns the name of the group's initial data column family. Installing a snapshot replaces that
 // family with a new one.
-[[nodiscard]] inline std::string rows_family_name(GroupId group) {
-  if (!has_fixed_families(group)) return "group_" + std::to_string(group.value) + "_rows";
-  return kFamilyNames[group == kSystemGroup ? kSystemData : kDataKv];
+[[nodiscard]] inline std::string initial_data_family_name(GroupId group) {
+  if (!uses_builtin_families(group)) return "group_" + std::to_string(group.value) + "_rows";
+  return kColumnFamilyNames[group == kSystemGroup ? kSystemData : kDataKv];
 }
 
 // A logger that discards RocksDB's info log. RocksDB writes some lines while holding a lock that
@@ -136,7 +136,7 @@ inline constexpr std::uint32_t kTableFormatVersion = 5;
 // Calls `open` with the output parameter that DB::Open expects: a unique_ptr<DB>* since RocksDB 10,
 // a DB** before. Stores the opened database in `db`.
 template <class Open>
-[[nodiscard]] rocksdb::Status open_into(std::unique_ptr<rocksdb::DB>& db, Open open) {
+[[nodiscard]] rocksdb::Status open_into_unique_ptr(std::unique_ptr<rocksdb::DB>& db, Open open) {
 #if ROCKSDB_MAJOR >= 10
   return open(&db);
 #else
@@ -149,7 +149,7 @@ template <class Open>
 
 // Returns LZ4 if this build of RocksDB supports it, or else no compression. Every build can read
 // uncompressed data.
-[[nodiscard]] inline rocksdb::CompressionType compression() {
+[[nodiscard]] inline rocksdb::CompressionType preferred_compression() {
   const auto supported = rocksdb::GetSupportedCompressions();
   const bool has_lz4 =
       std::find(supported.begin(), supported.end(), rocksdb::kLZ4Compression) != supported.end();
@@ -169,17 +169,18 @@ inline constexpr std::int64_t kFileDeletionBytesPerSecond = 100 << 20;
     rocksdb::Env& env) {
   constexpr std::uint64_t kDeleteChunkBytes = 1 << 20;
   // Allowed ratio of bytes awaiting deletion to database size.
-  constexpr double kNoTrashLimit = 1e9;
+  constexpr double kUnlimitedTrashRatio = 1e9;
   return std::shared_ptr<rocksdb::SstFileManager>(rocksdb::NewSstFileManager(
       &env, std::make_shared<NullLogger>(), "", kFileDeletionBytesPerSecond, true, nullptr,
-      kNoTrashLimit, kDeleteChunkBytes));
+      kUnlimitedTrashRatio, kDeleteChunkBytes));
 }
 
 // Sets the rate of file deletion: unlimited while disk space is short or many files wait for
 // deletion, and throttled otherwise. Call it regularly.
-inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace& space) {
+inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace& space) {
   const std::uint64_t max_trash_bytes = std::min<std::uint64_t>(1 << 30, space.free_bytes() / 8);
-  const bool is_urgent = space.is_nearly_low() || files.GetTotalTrashSize() > max_trash_bytes;
+  const bool is_urgent =
+      space.is_below_twice_reserve() || files.GetTotalTrashSize() > max_trash_bytes;
   files.SetDeleteRateBytesPerSecond(is_urgent ? 0 : kFileDeletionBytesPerSecond);
 }
 
@@ -189,7 +190,7 @@ inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace
   std::uint64_t free_bytes = 0;
   const bool known = db.env->GetFreeSpace(options.data_dir, &free_bytes).ok();
   db.allow_fallocate = !known || free_bytes >= kMinFreeForFallocateBytes;
-  // Stop WAL recovery at the first damaged record. DurableMark (store/wal.hpp) detects whether that
+  // Stop WAL recovery at the first damaged record. SyncedSequenceFile (store/wal.hpp) detects whether that
   // loses synced data.
   db.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;
   // Flushes the recovered data before the database opens, because Raft treats its initial state as
@@ -239,7 +240,7 @@ inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace
 // Creates the block cache. Filters and indexes get priority, and may fill most of it. They matter
 // more than data blocks, because a lookup needs several filters but only one data block, and hot
 // rows are in the row cache.
-[[nodiscard]] inline std::shared_ptr<rocksdb::Cache> block_cache(const StoreOptions& options) {
+[[nodiscard]] inline std::shared_ptr<rocksdb::Cache> make_block_cache(const StoreOptions& options) {
   rocksdb::LRUCacheOptions cache;
   cache.capacity = options.block_cache_size_bytes;
   cache.high_pri_pool_ratio = 0.9;
@@ -247,14 +248,15 @@ inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace
 }
 
 [[nodiscard]] inline rocksdb::ColumnFamilyOptions family_options(
-    Family family, const StoreOptions& options, const std::shared_ptr<rocksdb::Cache>& cache) {
+    ColumnFamilyIndex family, const StoreOptions& options,
+    const std::shared_ptr<rocksdb::Cache>& cache) {
   rocksdb::ColumnFamilyOptions cf;
   cf.write_buffer_size = options.write_buffer_size_bytes;
   cf.max_write_buffer_number = 3;
   cf.target_file_size_base = 64u << 20;
   cf.compaction_style = rocksdb::kCompactionStyleLevel;
   cf.level_compaction_dynamic_level_bytes = true;
-  cf.compression = compression();
+  cf.compression = preferred_compression();
 
   rocksdb::BlockBasedTableOptions table;
   table.format_version = kTableFormatVersion;
@@ -289,7 +291,7 @@ inline void adjust_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace
 // memtables allocate small arena blocks, because RocksDB counts whole blocks against the memory
 // limit that all families share.
 [[nodiscard]] inline rocksdb::ColumnFamilyOptions shard_family_options(
-    Family family, StoreOptions options, const std::shared_ptr<rocksdb::Cache>& cache) {
+    ColumnFamilyIndex family, StoreOptions options, const std::shared_ptr<rocksdb::Cache>& cache) {
   options.write_buffer_size_bytes /= 4;
   rocksdb::ColumnFamilyOptions cf = family_options(family, options, cache);
   cf.arena_block_size = 64 << 10;
@@ -302,24 +304,24 @@ inline StoreOptions store_options(const Config& config) {
   options.data_dir = config.node.data_dir;
   options.node_id = NodeId{config.node.id};
   options.groups = {kSystemGroup, kFirstDataGroup};
-  options.origin = first_origin(founding_settings(config));
+  options.origin = origin_from_settings(founding_settings(config));
   options.shards = founding_settings(config).shards;
   options.memory_size_bytes = config.storage.memory_mb << 20;
   options.row_cache_size_bytes = config.storage.row_cache_mb << 20;
   options.block_cache_size_bytes = config.storage.block_cache_mb << 20;
-  const MemoryShares shares = memory_shares(config.storage.memory_mb);
+  const MemoryBudget shares = memory_budget(config.storage.memory_mb);
   options.write_buffer_size_bytes = (shares.write_buffers_mb << 20) / 3 * 2;
   options.write_behind_size_bytes = shares.write_behind_mb << 20;
   options.reader_threads =
-      reader_threads(config.storage.memory_mb, config.limits.max_value_size_bytes);
-  options.max_open_files = file_shares(config).store;
+      reader_thread_count(config.storage.memory_mb, config.limits.max_value_size_bytes);
+  options.max_open_files = open_file_budget(config).store;
   options.min_free_disk_mb = config.limits.min_free_disk_mb;
-  options.ends_on_damage = config.joins() || config.cluster.initial_members.size() > 1;
+  options.ends_on_damage = config.has_join_address() || config.cluster.initial_members.size() > 1;
   return options;
 }
 
 // A file system wrapper that refuses to create RocksDB's OPTIONS files; see omit_options_file().
-class NoOptionsFile final : public rocksdb::FileSystemWrapper {
+class OptionsFileBlocker final : public rocksdb::FileSystemWrapper {
  public:
   using FileSystemWrapper::FileSystemWrapper;
   const char* Name() const override { return "seshat.NoOptionsFile"; }
@@ -340,7 +342,8 @@ class NoOptionsFile final : public rocksdb::FileSystemWrapper {
     [[maybe_unused]] rocksdb::DBOptions& options) {
   std::unique_ptr<rocksdb::Env> env;
 #if ROCKSDB_MAJOR < 10
-  env = rocksdb::NewCompositeEnv(std::make_shared<NoOptionsFile>(options.env->GetFileSystem()));
+  env =
+      rocksdb::NewCompositeEnv(std::make_shared<OptionsFileBlocker>(options.env->GetFileSystem()));
   options.env = env.get();
   options.fail_if_options_file_error = false;
 #endif

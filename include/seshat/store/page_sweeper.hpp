@@ -8,7 +8,7 @@
 // The sweep never steps over its own tombstones: it continues where it has stopped, and searches for
 // garbage rows only after a start or a snapshot, or if it had too many to remember.
 //
-// Threads: one. sweep() blocks on the disk.
+// Threads: one. sweep_one_batch() blocks on the disk.
 #ifndef SESHAT_STORE_PAGE_SWEEPER_HPP
 #define SESHAT_STORE_PAGE_SWEEPER_HPP
 
@@ -30,44 +30,46 @@
 
 namespace seshat {
 
-// One call of PageSweeper::sweep() removes at most this many rows.
+// One call of PageSweeper::sweep_one_batch() removes at most this many rows.
 inline constexpr std::size_t kMaxRowsPerSweep = 2000;
 
 // Removes the pages of deleted collections from RocksDB, a batch at a time.
 class PageSweeper {
  public:
   // Remembers the garbage rows (markers of deleted collections) among `rows`. The caller must write
-  // `rows` to `generation` before the next sweep().
-  void note_garbage_rows(const StoreGeneration& generation, const RowTable& rows) {
-    const std::uint32_t family = generation.family().GetID();
+  // `rows` to `generation` before the next sweep_one_batch().
+  void track_deletion_markers(const DataGeneration& generation, const RowTable& rows) {
+    const std::uint32_t family = generation.column_family().GetID();
     if (std::exchange(family_id_, family) != family) {
-      garbage_rows_.clear();
+      sweep_position_by_marker_.clear();
       search_resume_key_ = collections::kGarbagePrefix;
     }
     for (const RowTable::Row& row : rows) {
       if (!row.key().starts_with(collections::kGarbagePrefix)) continue;
-      garbage_rows_[std::string(row.key())].clear();
-      if (garbage_rows_.size() <= kMaxGarbageRows) continue;
-      garbage_rows_.clear();
+      sweep_position_by_marker_[std::string(row.key())].clear();
+      if (sweep_position_by_marker_.size() <= kMaxDeletionMarkers) continue;
+      sweep_position_by_marker_.clear();
       search_resume_key_ = collections::kGarbagePrefix;
     }
   }
   [[nodiscard]] bool has_work() const {
-    return !garbage_rows_.empty() || !search_resume_key_.empty();
+    return !sweep_position_by_marker_.empty() || !search_resume_key_.empty();
   }
 
   // Removes one batch of pages of deleted collections. It reads RocksDB directly and ignores the
   // newer rows in the write-behind buffer.
-  [[nodiscard]] rocksdb::Status sweep(StoreDatabase& database, const StoreGeneration& generation) {
-    note_garbage_rows(generation, {});
-    const StoreMap map(database.db(), generation.family(), ReadFrom::kDisk);
+  [[nodiscard]] rocksdb::Status sweep_one_batch(StoreDatabase& database,
+                                                const DataGeneration& generation) {
+    track_deletion_markers(generation, {});
+    const ColumnFamilyMap map(database.db(), generation.column_family(), ReadTier::kDisk);
     rocksdb::WriteBatch batch;
-    bool ok = !garbage_rows_.empty() || find_garbage_rows(map);
-    collections::SweepResult found{{}, true};
-    while (ok && found.is_complete && !garbage_rows_.empty() && batch.Count() < kMaxRowsPerSweep) {
-      ok = sweep_first_collection(map, kMaxRowsPerSweep - batch.Count(), found);
+    bool ok = !sweep_position_by_marker_.empty() || find_deletion_markers(map);
+    collections::GarbageRows found{{}, true};
+    while (ok && found.is_complete && !sweep_position_by_marker_.empty() &&
+           batch.Count() < kMaxRowsPerSweep) {
+      ok = next_rows_to_delete(map, kMaxRowsPerSweep - batch.Count(), found);
       for (const std::string& row : found.rows)
-        ok = ok && batch.Delete(&generation.family(), row).ok();
+        ok = ok && batch.Delete(&generation.column_family(), row).ok();
     }
     if (!ok) return rocksdb::Status::Corruption("pages can't be swept");
     if (batch.Count() == 0) return {};
@@ -77,43 +79,44 @@ class PageSweeper {
   }
 
  private:
-  // The maximum number of deletion markers in `garbage_rows_`. Beyond it, the sweeper forgets them
+  // The maximum number of deletion markers in `sweep_position_by_marker_`. Beyond it, the sweeper forgets them
   // and searches the store for them instead.
-  static constexpr std::size_t kMaxGarbageRows = 20'000;
+  static constexpr std::size_t kMaxDeletionMarkers = 20'000;
 
   // Continues the scan for rows that mark collection pages as garbage, and adds these rows to
-  // `garbage_rows_`. Returns false on a read error.
-  [[nodiscard]] bool find_garbage_rows(const StoreMap& map) {
+  // `sweep_position_by_marker_`. Returns false on a read error.
+  [[nodiscard]] bool find_deletion_markers(const ColumnFamilyMap& map) {
     if (search_resume_key_.empty()) return true;
     const std::string end(1, collections::kGarbagePrefix + 1);
     const auto visit = [&](std::string_view row, std::string_view) {
-      if (garbage_rows_.size() < kMaxRowsPerSweep) return garbage_rows_.emplace(row, "").second;
+      if (sweep_position_by_marker_.size() < kMaxRowsPerSweep)
+        return sweep_position_by_marker_.emplace(row, "").second;
       search_resume_key_ = row;
       return false;
     };
     return map.scan(std::exchange(search_resume_key_, {}), end, visit) == Lookup::kFound;
   }
-  // Finds up to `max_rows` rows to delete for the first collection in `garbage_rows_`, and stores
+  // Finds up to `max_rows` rows to delete for the first collection in `sweep_position_by_marker_`, and stores
   // them in `found`. Returns false on a read error.
-  [[nodiscard]] bool sweep_first_collection(const StoreMap& map, std::size_t max_rows,
-                                            collections::SweepResult& found) {
-    auto& [row, swept_until] = *garbage_rows_.begin();
+  [[nodiscard]] bool next_rows_to_delete(const ColumnFamilyMap& map, std::size_t max_rows,
+                                         collections::GarbageRows& found) {
+    auto& [row, swept_until] = *sweep_position_by_marker_.begin();
     std::string unused;
     found = {{}, true};
     // Check that the marker row still exists: moving keys to another shard may have erased it.
     Lookup lookup = map.get(row, unused);
     if (lookup == Lookup::kFound)
-      lookup = collections::sweep(map, row, max_rows, found, swept_until);
+      lookup = collections::find_garbage_rows(map, row, max_rows, found, swept_until);
     if (!found.rows.empty()) swept_until = found.rows.back();
-    if (found.is_complete) garbage_rows_.erase(garbage_rows_.begin());
+    if (found.is_complete) sweep_position_by_marker_.erase(sweep_position_by_marker_.begin());
     return lookup == Lookup::kFound || lookup == Lookup::kAbsent;
   }
 
-  // The id of the column family that `garbage_rows_` belongs to.
+  // The id of the column family that `sweep_position_by_marker_` belongs to.
   std::optional<std::uint32_t> family_id_;
   // Maps each garbage row (the marker of a deleted collection) to the last page removed so far.
-  std::map<std::string, std::string> garbage_rows_;
-  // The key at which find_garbage_rows() continues its scan; empty if it has found all rows.
+  std::map<std::string, std::string> sweep_position_by_marker_;
+  // The key at which find_deletion_markers() continues its scan; empty if it has found all rows.
   std::string search_resume_key_;
 };
 

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/queue.hpp - the work queue of the storage thread.
 //
-//   loop, pool ── add() ──> [ log writes, log cuts, snapshots ] ── take() ──> the storage thread
+//   loop, pool ── add() ──> [ log writes, log cuts, snapshots ] ── wait_and_take_batch() ──> the storage thread
 //
 // Everything that is added while the storage thread writes and syncs becomes its next round, so one
 // fsync carries many writes (group commit).
 //
 // Order:   log writes are taken in the order in which they were added.
-// Threads: add, wake_storage, stop: any. take, is_idle: the storage thread.
+// Threads: add, wake_storage_thread, stop: any. take, is_idle: the storage thread.
 #ifndef SESHAT_STORE_QUEUE_HPP
 #define SESHAT_STORE_QUEUE_HPP
 
@@ -41,21 +41,21 @@ class StoreQueue {
     raft::Write write;
   };
   // A request to replace a group's data by a received snapshot.
-  struct Install {
+  struct SnapshotInstall {
     StoreGroup* group;
-    std::shared_ptr<const StoreGeneration> generation;  // the data of the received snapshot
+    std::shared_ptr<const DataGeneration> generation;  // the data of the received snapshot
   };
   // A request to compact a group's Raft log.
-  struct Cut {
+  struct LogCompaction {
     StoreGroup* group;
-    Index to;  // last entry to delete
+    Index last_index;  // last entry to delete
   };
   // The work that the storage thread takes from the queue at once.
-  struct Round {
+  struct WorkBatch {
     std::vector<LogWrite> writes;
-    std::vector<Cut> cuts;
+    std::vector<LogCompaction> log_compactions;
     std::optional<NodeIdentity> identity;
-    std::optional<Install> install;
+    std::optional<SnapshotInstall> snapshot_install;
 
     [[nodiscard]] std::size_t largest_entry_bytes() const {
       std::size_t largest = 0;
@@ -83,37 +83,37 @@ class StoreQueue {
   void add(LogWrite write) {
     std::unique_lock lock(mutex_);
     writes_.push_back(std::move(write));
-    wake_for_writes(lock);
+    wake_if_writes_ready(lock);
   }
   // Sets whether log writes are held back: queued without waking the storage thread.
-  void hold_writes(bool holds) {
+  void set_writes_deferred(bool holds) {
     std::unique_lock lock(mutex_);
-    holds_writes_ = holds;
-    wake_for_writes(lock);
+    are_writes_deferred_ = holds;
+    wake_if_writes_ready(lock);
   }
-  void add(Install install) {
-    update([&] { snapshot_installs_.push_back(std::move(install)); });
+  void add(SnapshotInstall install) {
+    update_and_wake([&] { snapshot_installs_.push_back(std::move(install)); });
   }
-  void add(Cut cut) {
-    update([&] { log_compactions_.push_back(cut); });
+  void add(LogCompaction cut) {
+    update_and_wake([&] { log_compactions_.push_back(cut); });
   }
   void add(NodeIdentity identity) {
-    update([&] { identity_ = std::move(identity); });
+    update_and_wake([&] { pending_identity_ = std::move(identity); });
   }
-  // Wakes the storage thread from its wait in take(), even if the queue has no work.
-  void wake_storage() {
-    update([&] { is_wake_requested_ = true; });
+  // Wakes the storage thread from its wait in wait_and_take_batch(), even if the queue has no work.
+  void wake_storage_thread() {
+    update_and_wake([&] { is_wake_requested_ = true; });
   }
-  // Stops the queue. take() still returns the work that was added before, and then returns false.
+  // Stops the queue. wait_and_take_batch() still returns the work that was added before, and then returns false.
   void stop() {
-    update([&] { is_stopping_ = true; });
+    update_and_wake([&] { is_stopping_ = true; });
   }
   // Releases the snapshots that are still queued. Call it after the storage thread has ended.
-  void drop_pending_installs() { snapshot_installs_.clear(); }
+  void drop_pending_snapshots() { snapshot_installs_.clear(); }
 
   // Waits for work and moves it into `round`. It returns by `due` at the latest, possibly with an
   // empty round. Returns false if the queue is stopped and empty.
-  [[nodiscard]] bool take(Round& round, Clock::time_point due) {
+  [[nodiscard]] bool wait_and_take_batch(WorkBatch& round, Clock::time_point due) {
     round = {};
     std::unique_lock lock(mutex_);
     while (!is_stopping_ && !is_wake_requested_ && is_empty() && Clock::now() < due) {
@@ -124,14 +124,14 @@ class StoreQueue {
     is_wake_requested_ = false;
     if (is_stopping_ && is_empty()) return false;
     take_writes(round);
-    round.identity = std::exchange(identity_, std::nullopt);
-    round.cuts.swap(log_compactions_);
+    round.identity = std::exchange(pending_identity_, std::nullopt);
+    round.log_compactions.swap(log_compactions_);
     // Install a snapshot only after all queued log writes of its group have been taken.
     const auto is_earlier = [this](const LogWrite& write) {
       return write.group == snapshot_installs_.front().group;
     };
     if (!snapshot_installs_.empty() && std::ranges::none_of(writes_, is_earlier)) {
-      round.install = std::move(snapshot_installs_.front());
+      round.snapshot_install = std::move(snapshot_installs_.front());
       snapshot_installs_.pop_front();
     }
     return true;
@@ -143,12 +143,12 @@ class StoreQueue {
   }
 
  private:
-  // take() stops collecting log writes once they reach this total size.
-  static constexpr std::size_t kMaxRoundWriteBytes = 8 << 20;
+  // wait_and_take_batch() stops collecting log writes once they reach this total size.
+  static constexpr std::size_t kMaxBatchWriteBytes = 8 << 20;
 
   // Calls change() under the lock, then wakes the storage thread.
   template <class Change>
-  void update(const Change& change) {
+  void update_and_wake(const Change& change) {
     {
       const std::lock_guard lock(mutex_);
       change();
@@ -156,19 +156,20 @@ class StoreQueue {
     wakeup_.wake();
   }
   // Releases `lock` and wakes the storage thread, if log writes are queued and not held back.
-  void wake_for_writes(std::unique_lock<std::mutex>& lock) {
-    if (holds_writes_ || writes_.empty()) return;
+  void wake_if_writes_ready(std::unique_lock<std::mutex>& lock) {
+    if (are_writes_deferred_ || writes_.empty()) return;
     lock.unlock();
     wakeup_.wake();
   }
   // Returns whether no work is queued. The caller holds mutex_.
   [[nodiscard]] bool is_empty() const {
-    return writes_.empty() && snapshot_installs_.empty() && log_compactions_.empty() && !identity_;
+    return writes_.empty() && snapshot_installs_.empty() && log_compactions_.empty() &&
+           !pending_identity_;
   }
-  // Moves queued log writes into `round` until their size reaches kMaxRoundWriteBytes.
-  void take_writes(Round& round) {
+  // Moves queued log writes into `round` until their size reaches kMaxBatchWriteBytes.
+  void take_writes(WorkBatch& round) {
     std::size_t taken_bytes = 0;
-    while (!writes_.empty() && taken_bytes < kMaxRoundWriteBytes) {
+    while (!writes_.empty() && taken_bytes < kMaxBatchWriteBytes) {
       taken_bytes += writes_.front().write.size_bytes();
       round.writes.push_back(std::move(writes_.front()));
       writes_.pop_front();
@@ -178,13 +179,13 @@ class StoreQueue {
   std::mutex mutex_;
   Wakeup wakeup_;
   std::deque<LogWrite> writes_;
-  std::deque<Install> snapshot_installs_;
-  std::vector<Cut> log_compactions_;
+  std::deque<SnapshotInstall> snapshot_installs_;
+  std::vector<LogCompaction> log_compactions_;
   // The changed node identity that waits to be written, if any.
-  std::optional<NodeIdentity> identity_;
+  std::optional<NodeIdentity> pending_identity_;
   bool is_wake_requested_ = false;
   // Whether queued log writes are being delayed, so that several groups can share one sync.
-  bool holds_writes_ = false;
+  bool are_writes_deferred_ = false;
   bool is_stopping_ = false;
 };
 

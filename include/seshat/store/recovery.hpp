@@ -37,22 +37,24 @@
 namespace seshat {
 
 // Inspects a stopped node's data directory, and prepares it to run again after a lost majority.
-class Recovery {
+class OfflineRecovery {
  public:
   // Describes a stopped node's data directory without changing it. Only `options.data_dir` must be
   // set; tests also set `options.env`.
-  [[nodiscard]] static Result<StoppedNode> examine(StoreOptions options);
+  [[nodiscard]] static Result<StoppedNodeSummary> examine(StoreOptions options);
   // Describes a stopped node's data directory, including what a recovery would lose
-  // (StoppedNode::losses). With several shards, it applies their logs in memory to find that out.
-  [[nodiscard]] static Result<StoppedNode> plan(StoreOptions options);
+  // (StoppedNodeSummary::losses). With several shards, it applies their logs in memory to find that out.
+  [[nodiscard]] static Result<StoppedNodeSummary> dry_run(StoreOptions options);
   // Makes the stopped node its cluster's only voter, and returns the node's new state.
-  [[nodiscard]] static Result<StoppedNode> recover(const StoreOptions& options);
+  [[nodiscard]] static Result<StoppedNodeSummary> recover_as_only_voter(
+      const StoreOptions& options);
   // Implements `seshat recover --shards`: records that this node may take over the shards of lost
   // nodes.
-  [[nodiscard]] static Result<StoppedNode> recover_shards(StoreOptions options);
+  [[nodiscard]] static Result<StoppedNodeSummary> allow_shard_takeover(StoreOptions options);
 
  private:
-  explicit Recovery(StoreOptions options) : database_(with_small_cache(std::move(options))) {}
+  explicit OfflineRecovery(StoreOptions options)
+      : database_(with_small_cache(std::move(options))) {}
   [[nodiscard]] static StoreOptions with_small_cache(StoreOptions options) {
     options.block_cache_size_bytes = 8 << 20;
     return options;
@@ -60,22 +62,23 @@ class Recovery {
 
   // Opens the database and loads all groups. If `loads_applied_tail` is set and there are several
   // shards, it also loads their recently applied entries, to find multi-shard transactions.
-  [[nodiscard]] Result<void> load(bool loads_applied_tail = false) {
-    constexpr std::size_t kTailBytes = 512 << 20;
+  [[nodiscard]] Result<void> open_and_load_groups(bool loads_applied_tail = false) {
+    constexpr std::size_t kMaxLogTailBytes = 512 << 20;
     if (Result<void> opened = database_.open([](const std::string&) {}); !opened) return opened;
     identity_ = database_.identity();
     if (Result<void> loaded = load_group(kSystemGroup, 0); !loaded) return loaded;
-    const auto membership = read_membership(*survivor_.groups[kSystemGroup].rows);
-    const Result<ShardMap> map = newest_shard_map(survivor_);
+    const auto membership = read_membership(*surviving_data_.groups[kSystemGroup].rows);
+    const Result<ShardMap> map = newest_shard_map(surviving_data_);
     if (!membership || !map)
-      return database_.unusable_error((map ? membership.error() : map.error()).text);
+      return database_.unusable_data_dir_error((map ? membership.error() : map.error()).text);
     membership_ = *membership;
     shard_map_ = *map;
     for (GroupId id = kFirstDataGroup; id.value < kMaxGroups; ++id.value) {
       const bool has_tail = loads_applied_tail && map->shards.size() > 1 &&
                             std::ranges::count(map->shards, id, &GroupInfo::id) != 0;
-      if (!database_.has(id)) continue;
-      if (Result<void> loaded = load_group(id, has_tail ? kTailBytes / map->shards.size() : 0);
+      if (!database_.has_group(id)) continue;
+      if (Result<void> loaded =
+              load_group(id, has_tail ? kMaxLogTailBytes / map->shards.size() : 0);
           !loaded)
         return loaded;
     }
@@ -84,21 +87,21 @@ class Recovery {
 
   [[nodiscard]] Result<void> load_group(GroupId id, std::size_t tail_bytes) {
     StoreGroup& group = groups_.emplace_back(GroupInfo{id}, database_, nullptr);
-    if (Result<void> loaded = group.load(); !loaded) return loaded;
-    const OrderedMap& rows = group.data.now()->on_disk();
-    const auto state = detail::read_state(rows, store_detail::state_key(id));
-    if (!state) return database_.unusable_error(state.error().text);
+    if (Result<void> loaded = group.load_log(); !loaded) return loaded;
+    const OrderedMap& rows = group.data.current()->disk_view();
+    const auto state = detail::read_machine_state(rows, store_detail::machine_state_key(id));
+    if (!state) return database_.unusable_data_dir_error(state.error().text);
     Result<raft::Restored> log = group.restore_log(*state, tail_bytes);
     if (!log) return log.error();
-    survivor_.groups[id] = {&rows, *state, *std::move(log)};
+    surviving_data_.groups[id] = {&rows, *state, *std::move(log)};
     return {};
   }
 
   [[nodiscard]] Result<RecoveryPlan> make_recovery_plan();
-  [[nodiscard]] StoppedNode describe_node() const;
+  [[nodiscard]] StoppedNodeSummary describe_node() const;
   [[nodiscard]] bool is_only_voter() const;
   // Returns the newest leader timestamp in the group's log or applied state.
-  [[nodiscard]] static std::uint64_t last_write_ms(const Survivor::Group& data) {
+  [[nodiscard]] static std::uint64_t last_write_ms(const SurvivingNode::Group& data) {
     std::uint64_t last_ms = data.state.time_ms;
     for (const raft::Entry& entry : data.log.entries) {
       if (entry.type != raft::EntryType::kNormal || !entry.data) continue;
@@ -115,16 +118,18 @@ class Recovery {
   [[nodiscard]] Result<void> bootstrap_cluster();
   // Writes `batch` durably. `status` is the result of building the batch; if it is an error,
   // nothing is written.
-  [[nodiscard]] Result<void> write(rocksdb::WriteBatch& batch, rocksdb::Status status);
+  [[nodiscard]] Result<void> write_batch_durably(rocksdb::WriteBatch& batch,
+                                                 rocksdb::Status status);
   // Adds to `batch` the log and data changes that `plan` specifies for `group`.
-  [[nodiscard]] static rocksdb::Status add(const RecoveryPlan& plan, StoreGroup& group,
-                                           rocksdb::WriteBatch& batch);
+  [[nodiscard]] static rocksdb::Status add_planned_changes(const RecoveryPlan& plan,
+                                                           StoreGroup& group,
+                                                           rocksdb::WriteBatch& batch);
 
   StoreDatabase database_;
   std::deque<StoreGroup> groups_;  // must be destroyed before database_
   // The data that was found on this node's disk.
-  Survivor survivor_;
-  NodeIdentity& identity_ = survivor_.identity;
+  SurvivingNode surviving_data_;
+  NodeIdentity& identity_ = surviving_data_.identity;
   std::optional<ClusterMembership> membership_;
   std::optional<ShardMap> shard_map_;
   // The subdirectory `sql`, and two names in it: the file with Seshat's metadata about PostgreSQL's
@@ -152,48 +157,49 @@ namespace recovery_detail {
 
 }  // namespace recovery_detail
 
-inline Result<StoppedNode> Recovery::examine(StoreOptions options) {
+inline Result<StoppedNodeSummary> OfflineRecovery::examine(StoreOptions options) {
   options.read_only = true;
-  Recovery recovery(std::move(options));
-  if (Result<void> loaded = recovery.load(); !loaded) return loaded.error();
+  OfflineRecovery recovery(std::move(options));
+  if (Result<void> loaded = recovery.open_and_load_groups(); !loaded) return loaded.error();
   return recovery.describe_node();
 }
 
-inline Result<StoppedNode> Recovery::plan(StoreOptions options) {
+inline Result<StoppedNodeSummary> OfflineRecovery::dry_run(StoreOptions options) {
   options.read_only = true;
-  Recovery recovery(std::move(options));
-  if (Result<void> loaded = recovery.load(true); !loaded) return loaded.error();
-  StoppedNode node = recovery.describe_node();
+  OfflineRecovery recovery(std::move(options));
+  if (Result<void> loaded = recovery.open_and_load_groups(true); !loaded) return loaded.error();
+  StoppedNodeSummary node = recovery.describe_node();
   if (node.is_only_voter || !node.has_data()) return node;
   const Result<RecoveryPlan> plan = recovery.make_recovery_plan();
   if (!plan) return plan.error();
   node.losses = plan->losses;
-  std::ranges::set_intersection(plan->lagging_shards, node.stuck_shards,
+  std::ranges::set_intersection(plan->lagging_shards, node.shards_without_quorum,
                                 std::back_inserter(node.lagging_shards));
   return node;
 }
 
-inline Result<StoppedNode> Recovery::recover(const StoreOptions& options) {
-  Result<StoppedNode> before = examine(options);
+inline Result<StoppedNodeSummary> OfflineRecovery::recover_as_only_voter(
+    const StoreOptions& options) {
+  Result<StoppedNodeSummary> before = examine(options);
   if (!before || before->is_only_voter) return before;
-  if (!before->has_data()) return Error{before->data_dir + std::string(kNothingToRecover)};
+  if (!before->has_data()) return Error{before->data_dir + std::string(kNothingToRecoverMessage)};
   StoreOptions writable = options;
   writable.node_id = before->identity.id;
   {
-    Recovery recovery(std::move(writable));
-    if (Result<void> loaded = recovery.load(true); !loaded) return loaded.error();
-    recovery.database_.dir().unmark_removed();
+    OfflineRecovery recovery(std::move(writable));
+    if (Result<void> loaded = recovery.open_and_load_groups(true); !loaded) return loaded.error();
+    recovery.database_.data_dir().delete_removed_marker();
     if (Result<void> founded = recovery.bootstrap_cluster(); !founded) return founded.error();
   }
   return examine(options);
 }
 
-inline Result<StoppedNode> Recovery::recover_shards(StoreOptions options) {
-  Result<StoppedNode> before = examine(options);
+inline Result<StoppedNodeSummary> OfflineRecovery::allow_shard_takeover(StoreOptions options) {
+  Result<StoppedNodeSummary> before = examine(options);
   if (!before || !before->has_lost_nodes) return before;
   options.node_id = before->identity.id;
-  Recovery recovery(std::move(options));
-  if (Result<void> loaded = recovery.load(); !loaded) return loaded.error();
+  OfflineRecovery recovery(std::move(options));
+  if (Result<void> loaded = recovery.open_and_load_groups(); !loaded) return loaded.error();
   rocksdb::WriteBatch batch;
   recovery.identity_.recovers.clear();
   for (const GroupInfo& shard : recovery.shard_map_->shards) {
@@ -201,22 +207,23 @@ inline Result<StoppedNode> Recovery::recover_shards(StoreOptions options) {
   }
   const rocksdb::Status status =
       batch.Put(StoreDatabase::kIdentityKey, codec::encode(recovery.identity_));
-  if (Result<void> written = recovery.write(batch, status); !written) return written.error();
+  if (Result<void> written = recovery.write_batch_durably(batch, status); !written)
+    return written.error();
   return recovery.describe_node();
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
 
-inline StoppedNode Recovery::describe_node() const {
-  StoppedNode node;
+inline StoppedNodeSummary OfflineRecovery::describe_node() const {
+  StoppedNodeSummary node;
   node.data_dir = database_.path();
   node.identity = identity_;
   if (membership_) node.membership = *membership_;
   node.is_only_voter = is_only_voter();
   node.has_lost_nodes = !shard_map_->leaving.empty();
   for (const GroupInfo& info : groups_of(*shard_map_)) {
-    if (info.id == kSystemGroup || !survivor_.groups.contains(info.id)) continue;
-    const Survivor::Group& data = survivor_.groups.at(info.id);
+    if (info.id == kSystemGroup || !surviving_data_.groups.contains(info.id)) continue;
+    const SurvivingNode::Group& data = surviving_data_.groups.at(info.id);
     const std::uint64_t written_ms = info.kind == GroupKind::kData ? last_write_ms(data) : 0;
     if (data.has_replica() && (info.has_keys() || info.kind == GroupKind::kSql))
       node.groups.push_back({info.id, info.kind, data.last_term(), data.last_index(), written_ms});
@@ -224,7 +231,7 @@ inline StoppedNode Recovery::describe_node() const {
     // The SQL group has no keys, but add its log length too: the sums are used to find the most
     // up-to-date surviving node.
     if (info.kind != GroupKind::kData) {
-      for (Index* sum : {&node.last, &node.applied, &node.committed})
+      for (Index* sum : {&node.last_index, &node.applied_index, &node.commit_index})
         sum->value += data.last_index().value;
       continue;
     }
@@ -234,10 +241,10 @@ inline StoppedNode Recovery::describe_node() const {
         node.was_learner || (!members.voters.empty() && !members.is_voter(identity_.id));
     const Index last = data.last_index();
     if (info.is_placed && data.has_replica() && is_sole_survivor(members))
-      node.stuck_shards.push_back(info.id);
-    node.last.value += last.value;
-    node.applied.value += log.applied_index.value;
-    node.committed.value +=
+      node.shards_without_quorum.push_back(info.id);
+    node.last_index.value += last.value;
+    node.applied_index.value += log.applied_index.value;
+    node.commit_index.value +=
         std::max(log.applied_index, std::min(log.hard_state.commit, last)).value;
     node.key_count += data.state.key_count;
     node.last_write_ms = std::max(node.last_write_ms, written_ms);
@@ -248,7 +255,7 @@ inline StoppedNode Recovery::describe_node() const {
 // Returns whether this node is the only survivor of a group with these `members`. That requires
 // that this node is a voter, that another voter exists, and that all other members were asked to
 // leave. Learners must be gone too, because they may have applied entries that this node lacks.
-inline bool Recovery::is_sole_survivor(const raft::Configuration& members) const {
+inline bool OfflineRecovery::is_sole_survivor(const raft::Configuration& members) const {
   if (!membership_ || !members.is_voter(identity_.id)) return false;
   const auto is_lost = [this](NodeId node) {
     const auto member = membership_->members.find(node);
@@ -263,7 +270,7 @@ inline bool Recovery::is_sole_survivor(const raft::Configuration& members) const
          std::ranges::any_of(members.voters, is_lost);
 }
 
-inline bool Recovery::is_only_voter() const {
+inline bool OfflineRecovery::is_only_voter() const {
   if (identity_.removed) return false;
   const std::vector<NodeId> self = {identity_.id};
   if (membership_) {
@@ -274,53 +281,55 @@ inline bool Recovery::is_only_voter() const {
   const bool is_sole_founder =
       identity_.origin.founders.size() == 1 && identity_.origin.founders.contains(identity_.id);
   return std::ranges::all_of(groups_of(*shard_map_), [&](const GroupInfo& info) {
-    if (!survivor_.groups.contains(info.id)) return true;
+    if (!surviving_data_.groups.contains(info.id)) return true;
     const raft::Configuration members =
-        recovery_detail::newest_configuration(survivor_.groups.at(info.id).log);
+        recovery_detail::newest_configuration(surviving_data_.groups.at(info.id).log);
     if (members.voters.empty()) return is_sole_founder || info.kind == GroupKind::kSql;
     return members.voters == self && !members.is_joint();
   });
 }
 
-inline Result<RecoveryPlan> Recovery::make_recovery_plan() {
+inline Result<RecoveryPlan> OfflineRecovery::make_recovery_plan() {
   const std::string sql_path = database_.path() + "/sql";
   if (struct ::stat found{}; ::stat(sql_path.c_str(), &found) == 0) {
-    const postgres::Account owner{found.st_uid, found.st_gid};
+    const postgres::OsAccount owner{found.st_uid, found.st_gid};
     auto opened =
         postgres::Directory::open(sql_path, ::geteuid() == 0 ? std::optional(owner) : std::nullopt);
     if (!opened) return opened.error();
     sql_directory_.emplace(*std::move(opened));
-    if (sql_directory_->has("next-copy")) sql_metadata_file_name_ = "next-copy";
-    if (sql_directory_->has("next-copy") && sql_directory_->has("next"))
+    if (sql_directory_->contains("next-copy")) sql_metadata_file_name_ = "next-copy";
+    if (sql_directory_->contains("next-copy") && sql_directory_->contains("next"))
       sql_data_dir_name_ = "next";
-    if (sql_directory_->has(sql_data_dir_name_ + "/PG_VERSION"))
-      survivor_.sql_metadata = sql_directory_->read(sql_metadata_file_name_);
+    if (sql_directory_->contains(sql_data_dir_name_ + "/PG_VERSION"))
+      surviving_data_.sql_metadata = sql_directory_->read_file(sql_metadata_file_name_);
   }
-  Result<RecoveryPlan> plan = plan_recovery(survivor_, random_hex(32), wall_clock_us() / 1000);
-  return plan ? std::move(plan) : database_.unusable_error(plan.error().text);
+  Result<RecoveryPlan> plan =
+      plan_recovery(surviving_data_, random_hex(32), wall_clock_us() / 1000);
+  return plan ? std::move(plan) : database_.unusable_data_dir_error(plan.error().text);
 }
 
 // ---- Writing ------------------------------------------------------------------------------------
 
 // Makes this node the only member of a new cluster. It first deletes all snapshots, because they
 // list the old members. Snapshots can be built again, so a crash after deleting them does no harm.
-inline Result<void> Recovery::bootstrap_cluster() {
+inline Result<void> OfflineRecovery::bootstrap_cluster() {
   const Result<RecoveryPlan> plan = make_recovery_plan();
   if (!plan) return plan.error();
   // Update the metadata of PostgreSQL's files. After a crash, the next recovery safely repeats
   // this.
   if (!plan->sql_metadata.empty()) {
-    if (Result<void> saved = sql_directory_->write(sql_metadata_file_name_, plan->sql_metadata,
-                                                   postgres::Directory::Sync::kYes);
+    if (Result<void> saved = sql_directory_->write_file_atomically(
+            sql_metadata_file_name_, plan->sql_metadata, postgres::Directory::Sync::kYes);
         !saved)
       return saved;
     sql_directory_->remove(sql_data_dir_name_ + "/standby.signal");
-    if (Result<void> synced = backup::sync_directory(sql_directory_->name_of(sql_data_dir_name_));
+    if (Result<void> synced =
+            backup::sync_directory(sql_directory_->absolute_path(sql_data_dir_name_));
         !synced)
       return synced;
   }
   rocksdb::Env& env = *database_.options().env;
-  const std::string snapshots = database_.dir().snapshots();
+  const std::string snapshots = database_.data_dir().snapshots_path();
   if (env.FileExists(snapshots).ok()) {
     const rocksdb::Status removed = store_detail::remove_tree(env, snapshots);
     if (!removed.ok()) return Error{snapshots + " can't be deleted: " + removed.ToString()};
@@ -328,35 +337,40 @@ inline Result<void> Recovery::bootstrap_cluster() {
   rocksdb::WriteBatch batch;
   rocksdb::Status status = batch.Put(StoreDatabase::kIdentityKey, codec::encode(plan->identity));
   for (StoreGroup& group : groups_) {
-    if (status.ok()) status = add(*plan, group, batch);
+    if (status.ok()) status = add_planned_changes(*plan, group, batch);
   }
-  return write(batch, status);
+  return write_batch_durably(batch, status);
 }
 
-inline Result<void> Recovery::write(rocksdb::WriteBatch& batch, rocksdb::Status status) {
+inline Result<void> OfflineRecovery::write_batch_durably(rocksdb::WriteBatch& batch,
+                                                         rocksdb::Status status) {
   rocksdb::WriteOptions synced;
   synced.sync = true;
   if (status.ok()) status = database_.write(synced, batch);
-  if (!status.ok()) return database_.unusable_error("it can't be written: " + status.ToString());
-  Result<void> marked = database_.mark().advance(database_.db().GetLatestSequenceNumber());
-  if (marked) marked = database_.mark().sync();
+  if (!status.ok())
+    return database_.unusable_data_dir_error("it can't be written: " + status.ToString());
+  Result<void> marked =
+      database_.synced_sequence_file().advance(database_.db().GetLatestSequenceNumber());
+  if (marked) marked = database_.synced_sequence_file().sync();
   return marked;
 }
 
-inline rocksdb::Status Recovery::add(const RecoveryPlan& plan, StoreGroup& group,
-                                     rocksdb::WriteBatch& batch) {
+inline rocksdb::Status OfflineRecovery::add_planned_changes(const RecoveryPlan& plan,
+                                                            StoreGroup& group,
+                                                            rocksdb::WriteBatch& batch) {
   if (const auto last = plan.entries_to_append.find(group.id);
       last != plan.entries_to_append.end()) {
     const raft::Entry& entry = last->second;
-    return group.log.add({0, raft::HardState{entry.term, {}, entry.index}, {entry}}, batch);
+    return group.log.append({0, raft::HardState{entry.term, {}, entry.index}, {entry}}, batch);
   }
-  if (!plan.restarts.contains(group.id)) return rocksdb::Status::OK();
-  const auto& [state, rows] = plan.restarts.at(group.id);
-  rocksdb::Status status = group.log.restart({state.applied_index, state.applied_term}, batch);
+  if (!plan.recovered_groups.contains(group.id)) return rocksdb::Status::OK();
+  const auto& [state, rows] = plan.recovered_groups.at(group.id);
+  rocksdb::Status status =
+      group.log.reset_to_snapshot({state.applied_index, state.applied_term}, batch);
   if (status.ok())
-    status =
-        group.log.add({0, raft::HardState{state.applied_term, {}, state.applied_index}, {}}, batch);
-  rocksdb::ColumnFamilyHandle* family = &group.data.now()->family();
+    status = group.log.append({0, raft::HardState{state.applied_term, {}, state.applied_index}, {}},
+                              batch);
+  rocksdb::ColumnFamilyHandle* family = &group.data.current()->column_family();
   for (const auto& [key, value] : rows) {
     if (status.ok()) status = value ? batch.Put(family, key, *value) : batch.Delete(family, key);
   }
@@ -366,21 +380,21 @@ inline rocksdb::Status Recovery::add(const RecoveryPlan& plan, StoreGroup& group
 // ---- The functions of store/stopped_node.hpp --------------------------------------------------------
 
 template <class>
-Result<StoppedNode> examine_stopped_node(const std::string& data_dir) {
+Result<StoppedNodeSummary> examine_stopped_node(const std::string& data_dir) {
   StoreOptions options;
   options.data_dir = data_dir;
-  options.max_open_files = file_shares(Config()).store;
-  return Recovery::examine(std::move(options));
+  options.max_open_files = open_file_budget(Config()).store;
+  return OfflineRecovery::examine(std::move(options));
 }
 
 template <class>
-Result<StoppedNode> recover_stopped_node(const std::string& data_dir, RecoveryMode mode) {
+Result<StoppedNodeSummary> recover_stopped_node(const std::string& data_dir, RecoveryMode mode) {
   StoreOptions options;
   options.data_dir = data_dir;
-  options.max_open_files = file_shares(Config()).store;
-  if (mode == RecoveryMode::kPlan) return Recovery::plan(options);
-  return mode == RecoveryMode::kShards ? Recovery::recover_shards(options)
-                                       : Recovery::recover(options);
+  options.max_open_files = open_file_budget(Config()).store;
+  if (mode == RecoveryMode::kDryRun) return OfflineRecovery::dry_run(options);
+  return mode == RecoveryMode::kTakeOverShards ? OfflineRecovery::allow_shard_takeover(options)
+                                               : OfflineRecovery::recover_as_only_voter(options);
 }
 
 }  // namespace seshat

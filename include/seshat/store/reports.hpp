@@ -27,42 +27,42 @@
 namespace seshat {
 
 // Passes events to the store's owner: one at a time, and none after a failure.
-class StoreReports {
+class StoreEventDispatcher {
  public:
   // Starts passing events to `events`. A failure that has already happened is reported at once.
   void start(StoreEvents& events) {
     const std::lock_guard lock(mutex_);
-    events_ = &events;
-    if (failed()) events_->on_storage_failed(failure_);
+    listener_ = &events;
+    if (has_failed()) listener_->on_storage_failed(failure_message_);
   }
-  [[nodiscard]] bool has_started() const { return events_ != nullptr; }
+  [[nodiscard]] bool has_started() const { return listener_ != nullptr; }
 
   // Calls event(StoreEvents&), unless the store has failed.
   template <class Event>
-  void report(Event event) {
+  void dispatch(Event event) {
     const std::lock_guard lock(mutex_);
-    if (!failed()) event(*events_);
+    if (!has_failed()) event(*listener_);
   }
   // Calls StoreEvents::on_batch_end() after a series of events. The lock is not taken, because the
   // receiver may process the events during this call.
-  void end_batch(bool has_time) { events_->on_batch_end(has_time); }
+  void end_event_batch(bool has_time) { listener_->on_batch_end(has_time); }
 
   // Marks the store as failed and reports `what`. Returns false, and does nothing, if the store has
   // already failed.
-  bool fail(std::string what) {
+  bool report_first_failure(std::string what) {
     const std::lock_guard lock(mutex_);
-    if (failed()) return false;
-    failure_ = std::move(what);
+    if (has_failed()) return false;
+    failure_message_ = std::move(what);
     has_failed_.store(true, std::memory_order_release);
-    if (events_ != nullptr) events_->on_storage_failed(failure_);
+    if (listener_ != nullptr) listener_->on_storage_failed(failure_message_);
     return true;
   }
-  [[nodiscard]] bool failed() const { return has_failed_.load(std::memory_order_acquire); }
+  [[nodiscard]] bool has_failed() const { return has_failed_.load(std::memory_order_acquire); }
 
  private:
   std::mutex mutex_;
-  StoreEvents* events_ = nullptr;  // set before the store's threads start
-  std::string failure_;
+  StoreEvents* listener_ = nullptr;  // set before the store's threads start
+  std::string failure_message_;
   std::atomic<bool> has_failed_{false};
 };
 
@@ -76,11 +76,11 @@ class StoreCounters {
     change(stats_);
   }
   // Increments one counter of the store's statistics.
-  void count(std::uint64_t StoreStats::* counter) {
+  void increment(std::uint64_t StoreStats::* counter) {
     update([=](StoreStats& stats) { ++(stats.*counter); });
   }
   // Returns a copy of the counters.
-  [[nodiscard]] StoreStats read() const {
+  [[nodiscard]] StoreStats current_stats() const {
     const std::lock_guard lock(mutex_);
     return stats_;
   }
@@ -91,24 +91,24 @@ class StoreCounters {
 };
 
 // Measures the store's disk and memory use once a second.
-class StoreMeter {
+class StoreUsageMeter {
  public:
   // Creates a meter for `database`, which must be open.
-  StoreMeter(const StoreDatabase& database, const StoreGroups& groups, StoreCounters& counters)
+  StoreUsageMeter(const StoreDatabase& database, const StoreGroups& groups, StoreCounters& counters)
       : database_(database), groups_(groups), counters_(counters) {}
 
   // Measures disk and memory use, and stores the results in the counters. Only one thread may call
   // it.
   void measure() {
-    StoreMeasurements measured = counters_.read();
-    database_.space().measure();
-    measured.free_disk_bytes = database_.space().free_bytes();
-    std::vector<std::shared_ptr<const StoreGeneration>> generations;  // keeps column families alive
-    database_.measure(all_families(database_, groups_, generations), measured);
+    StoreMeasurements measured = counters_.current_stats();
+    database_.disk_space().measure_free_space();
+    measured.free_disk_bytes = database_.disk_space().free_bytes();
+    std::vector<std::shared_ptr<const DataGeneration>> generations;  // keeps column families alive
+    database_.collect_measurements(all_column_families(database_, groups_, generations), measured);
     measured.row_cache_bytes = measured.write_behind_bytes = 0;
     for (const auto& generation : generations) {
-      measured.row_cache_bytes += generation->cache().size_bytes();
-      measured.write_behind_bytes += generation->buffer().memory_bytes();
+      measured.row_cache_bytes += generation->row_cache().size_bytes();
+      measured.write_behind_bytes += generation->write_buffer().total_memory_bytes();
     }
     measured.live_bytes = measured.dead_bytes = 0;
     for (StoreGroup& group : groups_) measure_group_data(group, measured);
@@ -117,14 +117,15 @@ class StoreMeter {
 
  private:
   void measure_group_data(StoreGroup& group, StoreMeasurements& measured) const {
-    const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-    group.size_bytes = database_.size_bytes(generation->family());
+    const std::shared_ptr<const DataGeneration> generation = group.data.current();
+    group.size_bytes = database_.family_size_bytes(generation->column_family());
     const std::uint64_t dead_bytes = std::min<std::uint64_t>(group.dead_bytes, group.size_bytes);
     measured.dead_bytes += dead_bytes;
     measured.live_bytes += group.size_bytes - dead_bytes;
     std::string tables;
-    database_.db().GetProperty(&generation->family(), "rocksdb.num-files-at-level0", &tables);
-    group.level_0_tables = parse_number<std::uint64_t>(tables).value_or(0);
+    database_.db().GetProperty(&generation->column_family(), "rocksdb.num-files-at-level0",
+                               &tables);
+    group.level_0_table_count = parse_number<std::uint64_t>(tables).value_or(0);
   }
 
   const StoreDatabase& database_;

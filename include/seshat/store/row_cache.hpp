@@ -8,7 +8,7 @@
 // hash lookup. Readers and the writer of RocksDB add rows. A row that was read before a concurrent
 // write is not added, because it may be out of date:
 //
-//   version() ── read from RocksDB ── add_read_row(version)
+//   write_version() ── read from RocksDB ── put_unless_stale(version)
 //   on_rows_written(): new version, then new rows
 //
 // Threads: any.
@@ -38,42 +38,42 @@ namespace seshat {
 // one allocation. RowTable needs 60 bytes more per row, to keep insertion order and reuse memory.
 //
 //   row:  key size (4 bytes) | value size (4 bytes) | key | value
-class CachedRows {
+class CompactRowTable {
  public:
   // Returns the approximate memory use.
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
 
   [[nodiscard]] bool contains(std::uint64_t hash, std::string_view key) const {
-    return !rows_.empty() && rows_[slot_of(hash, key)] != nullptr;
+    return !rows_.empty() && rows_[find_slot(hash, key)] != nullptr;
   }
 
   [[nodiscard]] bool get(std::uint64_t hash, std::string_view key, std::string& value) const {
-    const char* row = rows_.empty() ? nullptr : rows_[slot_of(hash, key)].get();
+    const char* row = rows_.empty() ? nullptr : rows_[find_slot(hash, key)].get();
     if (row == nullptr) return false;
     value.assign(value_of(row));
     return true;
   }
   void put(std::uint64_t hash, std::string_view key, std::string_view value) {
-    if (4 * (count_ + 1) > 3 * rows_.size()) grow();
-    const std::size_t slot = slot_of(hash, key);
+    if (4 * (row_count_ + 1) > 3 * rows_.size()) grow();
+    const std::size_t slot = find_slot(hash, key);
     Row& row = rows_[slot];
     const std::size_t row_bytes = allocated_bytes(key, value);
     if (row == nullptr || allocated_bytes(key, value_of(row.get())) != row_bytes) {
-      if (row != nullptr) release(row);
-      row.reset(new char[sizeof(Sizes) + row_bytes]);
-      ++count_;
-      size_bytes_ += kOverheadBytes + row_bytes;
+      if (row != nullptr) free_row(row);
+      row.reset(new char[sizeof(RowHeader) + row_bytes]);
+      ++row_count_;
+      size_bytes_ += kRowOverheadBytes + row_bytes;
     }
-    const Sizes sizes{static_cast<std::uint32_t>(key.size()),
-                      static_cast<std::uint32_t>(value.size())};
+    const RowHeader sizes{static_cast<std::uint32_t>(key.size()),
+                          static_cast<std::uint32_t>(value.size())};
     std::memcpy(row.get(), &sizes, sizeof sizes);
     std::ranges::copy(value, std::ranges::copy(key, row.get() + sizeof sizes).out);
-    hash_tags_[slot] = tag_of(hash);
+    hash_tags_[slot] = hash_tag_of(hash);
   }
   void erase(std::uint64_t hash, std::string_view key) {
-    const std::size_t slot = rows_.empty() ? 0 : slot_of(hash, key);
+    const std::size_t slot = rows_.empty() ? 0 : find_slot(hash, key);
     if (rows_.empty() || rows_[slot] == nullptr) return;
-    release(rows_[slot]);
+    free_row(rows_[slot]);
     // Linear probing stops at an empty slot, so reinsert the rows that follow the erased one.
     for (std::size_t at = next_slot(slot); rows_[at] != nullptr; at = next_slot(at)) {
       reinsert_row(std::move(rows_[at]));
@@ -83,53 +83,53 @@ class CachedRows {
  private:
   using Row = std::unique_ptr<char[]>;
   // The header of a cached row: the sizes of its key and value, in bytes.
-  struct Sizes {
-    std::uint32_t key;
-    std::uint32_t value;
+  struct RowHeader {
+    std::uint32_t key_size;
+    std::uint32_t value_size;
   };
   // The memory overhead of each row: its Sizes header, two hash table slots, and malloc's header.
-  static constexpr std::size_t kOverheadBytes = 44;
+  static constexpr std::size_t kRowOverheadBytes = 44;
 
   [[nodiscard]] static std::size_t allocated_bytes(std::string_view key, std::string_view value) {
-    return RowTable::rounded_size(key.size() + value.size());
+    return RowTable::rounded_allocation_size(key.size() + value.size());
   }
-  [[nodiscard]] static Sizes sizes_of(const char* row) {
-    Sizes sizes{};
+  [[nodiscard]] static RowHeader header_of(const char* row) {
+    RowHeader sizes{};
     std::memcpy(&sizes, row, sizeof sizes);
     return sizes;
   }
   [[nodiscard]] static std::string_view key_of(const char* row) {
-    return {row + sizeof(Sizes), sizes_of(row).key};
+    return {row + sizeof(RowHeader), header_of(row).key_size};
   }
   [[nodiscard]] static std::string_view value_of(const char* row) {
-    return {row + sizeof(Sizes) + sizes_of(row).key, sizes_of(row).value};
+    return {row + sizeof(RowHeader) + header_of(row).key_size, header_of(row).value_size};
   }
   // Returns the top byte of `hash`, which `hash_tags_` stores for each cached row.
-  [[nodiscard]] static std::uint8_t tag_of(std::uint64_t hash) {
+  [[nodiscard]] static std::uint8_t hash_tag_of(std::uint64_t hash) {
     return static_cast<std::uint8_t>(hash >> 56);
   }
   [[nodiscard]] std::size_t next_slot(std::size_t slot) const {
     return (slot + 1) & (rows_.size() - 1);
   }
   // Returns the hash table slot that holds `key`, or the empty slot where `key` belongs.
-  [[nodiscard]] std::size_t slot_of(std::uint64_t hash, std::string_view key) const {
+  [[nodiscard]] std::size_t find_slot(std::uint64_t hash, std::string_view key) const {
     std::size_t at = hash & (rows_.size() - 1);
     while (rows_[at] != nullptr &&
-           (hash_tags_[at] != tag_of(hash) || key_of(rows_[at].get()) != key)) {
+           (hash_tags_[at] != hash_tag_of(hash) || key_of(rows_[at].get()) != key)) {
       at = next_slot(at);
     }
     return at;
   }
   void reinsert_row(Row row) {
     const std::uint64_t hash = RowTable::hash_of(key_of(row.get()));
-    const std::size_t slot = slot_of(hash, key_of(row.get()));
+    const std::size_t slot = find_slot(hash, key_of(row.get()));
     rows_[slot] = std::move(row);
-    hash_tags_[slot] = tag_of(hash);
+    hash_tags_[slot] = hash_tag_of(hash);
   }
   // Frees `row`, and subtracts it from the row count and the memory use.
-  void release(Row& row) {
-    --count_;
-    size_bytes_ -= kOverheadBytes + allocated_bytes(key_of(row.get()), value_of(row.get()));
+  void free_row(Row& row) {
+    --row_count_;
+    size_bytes_ -= kRowOverheadBytes + allocated_bytes(key_of(row.get()), value_of(row.get()));
     row.reset();
   }
   // Doubles the size of the hash table, and reinserts all rows.
@@ -144,7 +144,7 @@ class CachedRows {
   std::vector<Row> rows_;  // a hash table with open addressing; its size is a power of two
   // One byte of the key's hash for each slot of `rows_`, which avoids most key comparisons.
   std::vector<std::uint8_t> hash_tags_;
-  std::size_t count_ = 0;
+  std::size_t row_count_ = 0;
   std::size_t size_bytes_ = 0;
 };
 
@@ -156,15 +156,15 @@ class RowCache {
   explicit RowCache(std::size_t limit_bytes, std::string_view pinned_key = {},
                     std::string skipped_prefixes = {})
       : pinned_key_(pinned_key),
-        skipped_prefixes_(std::move(skipped_prefixes)),
-        shard_limit_bytes_(limit_bytes / kShards) {}
+        uncached_prefixes_(std::move(skipped_prefixes)),
+        shard_limit_bytes_(limit_bytes / kShardCount) {}
 
   // Copies the cached value of `key` into `value`. Returns false if the row is not cached.
   [[nodiscard]] bool get(std::string_view key, std::string& value) {
     if (shard_limit_bytes_ == 0) return false;
     const std::uint64_t hash = RowTable::hash_of(key);
     Shard& shard = shard_of(hash);
-    CachedRows evicted;
+    CompactRowTable evicted;
     const std::lock_guard lock(shard.mutex);
     if (shard.young_rows.get(hash, key, value)) return true;
     if (!shard.old_rows.get(hash, key, value)) return false;
@@ -174,40 +174,40 @@ class RowCache {
 
   // Returns whether to cache a row that RocksDB has read without disk access. A full cache admits
   // one in eight of these rows at random: a hot row still gets in, and random reads evict less.
-  [[nodiscard]] bool admits_row_read_from_memory() const {
+  [[nodiscard]] bool should_cache_memory_hit() const {
     thread_local std::minstd_rand random;
     return !is_full_.load(std::memory_order_relaxed) || random() % 8 == 0;
   }
-  // Returns the version to pass to add_read_row(). Call it before reading the row from RocksDB.
-  [[nodiscard]] std::uint64_t version() const { return version_; }
+  // Returns the version to pass to put_unless_stale(). Call it before reading the row from RocksDB.
+  [[nodiscard]] std::uint64_t write_version() const { return write_version_; }
   // Caches a row that was read from RocksDB, unless a write has happened since `version`.
-  void add_read_row(std::string_view key, std::string_view value, std::uint64_t version) {
-    if (!is_cacheable_size(key.size() + value.size()) || has_skipped_prefix(key)) return;
+  void put_unless_stale(std::string_view key, std::string_view value, std::uint64_t version) {
+    if (!is_cacheable_size(key.size() + value.size()) || has_uncached_prefix(key)) return;
     const std::uint64_t hash = RowTable::hash_of(key);
     Shard& shard = shard_of(hash);
-    CachedRows evicted;
+    CompactRowTable evicted;
     const std::lock_guard lock(shard.mutex);
     // Check the size again under the lock. The cache limit may have dropped to 0, and
     // on_rows_written() would then not keep this row up to date.
     const bool still_fits = is_cacheable_size(key.size() + value.size());
-    if (still_fits && version_ == version) put(shard, hash, key, value, evicted);
+    if (still_fits && write_version_ == version) put(shard, hash, key, value, evicted);
   }
   // Updates the cache after `rows` were written to RocksDB. The rows must stay in the write-behind
   // buffer until this call returns. A concurrent read can't leave a stale row: either
-  // add_read_row() sees the new version, or this call replaces the row.
+  // put_unless_stale() sees the new version, or this call replaces the row.
   void on_rows_written(const RowTable& rows) {
-    ++version_;
+    ++write_version_;
     if (shard_limit_bytes_ == 0) return;
     for (const RowTable::Row& row : rows) {
-      if (has_skipped_prefix(row.key())) continue;
+      if (has_uncached_prefix(row.key())) continue;
       const std::uint64_t hash = RowTable::hash_of(row.key());
       Shard& shard = shard_of(hash);
-      CachedRows evicted;
+      CompactRowTable evicted;
       const std::lock_guard lock(shard.mutex);
       const bool is_wanted = row.size_bytes() <= kMaxCachedOnWriteBytes ||
                              shard.young_rows.contains(hash, row.key()) ||
                              shard.old_rows.contains(hash, row.key());
-      if (row.erased() || !is_wanted || !is_cacheable_size(row.size_bytes())) {
+      if (row.is_tombstone() || !is_wanted || !is_cacheable_size(row.size_bytes())) {
         shard.young_rows.erase(hash, row.key());
         shard.old_rows.erase(hash, row.key());
       } else {
@@ -221,8 +221,8 @@ class RowCache {
     // Allow only one resize at a time. With a limit of 0, on_rows_written() skips its updates, so
     // all rows must be evicted before the limit rises again.
     const std::lock_guard lock(resize_mutex_);
-    if (shard_limit_bytes_.exchange(limit_bytes / kShards) > limit_bytes / kShards)
-      shrink(shard_limit_bytes_);
+    if (shard_limit_bytes_.exchange(limit_bytes / kShardCount) > limit_bytes / kShardCount)
+      evict_to_limit(shard_limit_bytes_);
   }
   // Returns the approximate memory use.
   [[nodiscard]] std::size_t size_bytes() const {
@@ -236,29 +236,29 @@ class RowCache {
 
  private:
   // The number of cache shards. With many small hash tables, growing or dropping one is quick.
-  static constexpr std::size_t kShards = 256;
+  static constexpr std::size_t kShardCount = 256;
   // Rows above this size are cached when read, but not when written, because they evict many rows.
   static constexpr std::size_t kMaxCachedOnWriteBytes = 16 << 10;
 
   // A partition of the cache with its own lock. It is unrelated to the cluster's shards.
   struct Shard {
-    mutable std::mutex mutex;  // guards the members below
-    CachedRows young_rows;     // recently added or used rows
-    CachedRows old_rows;       // the rows that are evicted next
+    mutable std::mutex mutex;    // guards the members below
+    CompactRowTable young_rows;  // recently added or used rows
+    CompactRowTable old_rows;    // the rows that are evicted next
   };
 
-  // Returns the cache shard for `hash`. It uses hash bits that CachedRows does not use.
-  [[nodiscard]] Shard& shard_of(std::uint64_t hash) { return shards_[(hash >> 24) % kShards]; }
+  // Returns the cache shard for `hash`. It uses hash bits that CompactRowTable does not use.
+  [[nodiscard]] Shard& shard_of(std::uint64_t hash) { return shards_[(hash >> 24) % kShardCount]; }
   [[nodiscard]] bool is_cacheable_size(std::size_t size_bytes) const {
     return size_bytes <= shard_limit_bytes_ / 8;
   }
-  [[nodiscard]] bool has_skipped_prefix(std::string_view key) const {
-    return !key.empty() && skipped_prefixes_.find(key.front()) != std::string::npos;
+  [[nodiscard]] bool has_uncached_prefix(std::string_view key) const {
+    return !key.empty() && uncached_prefixes_.find(key.front()) != std::string::npos;
   }
   // Adds a row to `shard`, whose lock the caller holds. Evicted rows are moved to `evicted`, so
   // that the caller can free them after unlocking.
   void put(Shard& shard, std::uint64_t hash, std::string_view key, std::string_view value,
-           CachedRows& evicted) {
+           CompactRowTable& evicted) {
     if (2 * shard.young_rows.size_bytes() >= shard_limit_bytes_) {
       std::swap(evicted, shard.old_rows);
       if (evicted.size_bytes() != 0) is_full_.store(true, std::memory_order_relaxed);
@@ -271,10 +271,10 @@ class RowCache {
     shard.young_rows.put(hash, key, value);
   }
   // Evicts rows, a whole hash table at a time, until no cache shard exceeds `shard_limit_bytes`.
-  void shrink(std::size_t shard_limit_bytes) {
+  void evict_to_limit(std::size_t shard_limit_bytes) {
     for (Shard& shard : shards_) {
       // Declared before the lock, so that the evicted rows are freed after unlocking.
-      CachedRows young_rows, old_rows;
+      CompactRowTable young_rows, old_rows;
       const std::lock_guard lock(shard.mutex);
       if (shard.young_rows.size_bytes() + shard.old_rows.size_bytes() <= shard_limit_bytes)
         continue;
@@ -291,14 +291,14 @@ class RowCache {
   }
 
   const std::string pinned_key_;
-  const std::string skipped_prefixes_;
+  const std::string uncached_prefixes_;
   std::mutex resize_mutex_;
   std::atomic<std::size_t> shard_limit_bytes_;  // memory limit of one cache shard
   // A counter of writes. It reveals that a row read from RocksDB may be stale and must not be
   // cached.
-  std::atomic<std::uint64_t> version_{0};
+  std::atomic<std::uint64_t> write_version_{0};
   std::atomic<bool> is_full_{false};  // set once rows were evicted to make room
-  std::array<Shard, kShards> shards_;
+  std::array<Shard, kShardCount> shards_;
 };
 
 }  // namespace seshat

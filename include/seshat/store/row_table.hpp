@@ -37,17 +37,17 @@ class RowTable {
       return std::string_view(bytes_).substr(key_size_);
     }
     // Returns whether the row is a tombstone, which marks its key as deleted.
-    [[nodiscard]] bool erased() const { return is_tombstone_; }
+    [[nodiscard]] bool is_tombstone() const { return is_tombstone_; }
     [[nodiscard]] std::size_t size_bytes() const { return bytes_.size(); }
-    void set(std::string_view value) {
+    void set_value(std::string_view value) {
       bytes_.resize(key_size_);
       bytes_.append(value);
-      free_old_value();
+      free_excess_capacity();
       is_tombstone_ = false;
     }
-    void erase() {
+    void mark_deleted() {
       bytes_.resize(key_size_);
-      free_old_value();
+      free_excess_capacity();
       is_tombstone_ = true;
     }
 
@@ -55,7 +55,7 @@ class RowTable {
     friend class RowTable;
     // Frees the spare capacity left by a much larger old value. Memory limits count only the
     // current size of a row, so they would miss that capacity.
-    void free_old_value() {
+    void free_excess_capacity() {
       if (!is_tombstone_ && bytes_.capacity() > 3 * bytes_.size() + 256) bytes_.shrink_to_fit();
     }
     void set_key(std::string_view key) {
@@ -79,7 +79,7 @@ class RowTable {
   [[nodiscard]] const Row* find(std::string_view key) const { return find(hash_of(key), key); }
   [[nodiscard]] const Row* find(std::uint64_t hash, std::string_view key) const {
     if (size_ == 0) return nullptr;
-    const std::uint64_t slot = slots_[slot_of(hash, key)];
+    const std::uint64_t slot = slots_[find_slot(hash, key)];
     return slot == 0 ? nullptr : &rows_[(slot & kRowPositionMask) - 1];
   }
   // Looks up `key`. Returns true and sets `value` if the key has a value, false if it is marked as
@@ -88,21 +88,23 @@ class RowTable {
                                         std::string& value) const {
     const Row* row = find(hash, key);
     if (row == nullptr) return std::nullopt;
-    if (!row->erased()) value.assign(row->value());
-    return !row->erased();
+    if (!row->is_tombstone()) value.assign(row->value());
+    return !row->is_tombstone();
   }
   // Returns how much memory to allocate for a row. Large sizes are rounded up, so that there are
   // few distinct sizes: above 1 KB, glibc's malloc searches its free blocks one size at a time, and
   // the rows of collections would otherwise have a thousand different sizes.
-  [[nodiscard]] static constexpr std::size_t rounded_size(std::size_t size_bytes) {
+  [[nodiscard]] static constexpr std::size_t rounded_allocation_size(std::size_t size_bytes) {
     return size_bytes < 1000 ? size_bytes : size_bytes | 255;
   }
 
   // The approximate memory that a row needs in addition to its key and value.
   static constexpr std::size_t kRowOverheadBytes = 96;
   // Returns the row for `key`. If there is none, creates one that is marked as deleted.
-  [[nodiscard]] Row& at(std::string_view key) { return at(hash_of(key), key); }
-  [[nodiscard]] Row& at(std::uint64_t hash, std::string_view key) {
+  [[nodiscard]] Row& find_or_add_tombstone(std::string_view key) {
+    return find_or_add_tombstone(hash_of(key), key);
+  }
+  [[nodiscard]] Row& find_or_add_tombstone(std::uint64_t hash, std::string_view key) {
     bool is_new = false;
     Row& row = find_or_add_row(hash, key, is_new);
     if (is_new) row.set_key(key);
@@ -113,16 +115,16 @@ class RowTable {
     bool is_new = false;
     Row& row = find_or_add_row(hash_of(key), key, is_new);
     if (is_new) {
-      row.bytes_.reserve(rounded_size(key.size() + value.size()));
+      row.bytes_.reserve(rounded_allocation_size(key.size() + value.size()));
       row.set_key(key);
     }
-    row.set(value);
+    row.set_value(value);
     return row;
   }
   // Swaps `row` into the table without copying, and returns the stored row. `row` receives the old
   // row with that key, if any, so its memory can be reused. Sets `*was_inserted` to whether the
   // key is new.
-  Row& replace(Row& row, bool* was_inserted = nullptr) {
+  Row& swap_in_row(Row& row, bool* was_inserted = nullptr) {
     bool is_new = false;
     Row& stored = find_or_add_row(hash_of(row.key()), row.key(), is_new);
     if (was_inserted != nullptr) *was_inserted = is_new;
@@ -160,7 +162,7 @@ class RowTable {
   // caller must then call set_key(), because the reused memory contains an older row.
   [[nodiscard]] Row& find_or_add_row(std::uint64_t hash, std::string_view key, bool& was_inserted) {
     if (2 * (size_ + 1) > slots_.size()) grow();
-    std::uint64_t& slot = slots_[slot_of(hash, key)];
+    std::uint64_t& slot = slots_[find_slot(hash, key)];
     was_inserted = slot == 0;
     if (!was_inserted) return rows_[(slot & kRowPositionMask) - 1];
     if (size_ == rows_.size()) rows_.emplace_back();
@@ -170,7 +172,7 @@ class RowTable {
   }
   // Returns the slot that holds `key`, or the empty slot where `key` belongs. The probing ends
   // because the table is never full.
-  [[nodiscard]] std::size_t slot_of(std::uint64_t hash, std::string_view key) const {
+  [[nodiscard]] std::size_t find_slot(std::uint64_t hash, std::string_view key) const {
     const std::size_t mask = slots_.size() - 1;
     for (std::size_t at = hash & mask;; at = (at + 1) & mask) {
       const std::uint64_t slot = slots_[at];

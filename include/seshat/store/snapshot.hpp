@@ -16,7 +16,7 @@
 // final name after everything in it was synced. A newer snapshot replaces the older ones of its
 // group; their files are deleted when nobody reads them any more.
 //
-// Threads: newest(): any, and it never blocks. Everything else, including destroying a reader, may
+// Threads: newest_metadata(): any, and it never blocks. Everything else, including destroying a reader, may
 //          block on the disk. Several threads may make calls, but only one may build.
 // Limits:  a checkpoint also prevents tables of the logs from being deleted.
 #ifndef SESHAT_STORE_SNAPSHOT_HPP
@@ -66,14 +66,14 @@ namespace store_detail {
 class RowChecksum {
  public:
   void add(std::string_view key, std::string_view value) {
-    row_.clear();
-    append_row(key, value, row_);
+    encode_buffer_.clear();
+    append_row(key, value, encode_buffer_);
     ++row_count_;
-    size_bytes_ += row_.size();
-    checksum_ = fnv1a(row_, checksum_);
+    size_bytes_ += encode_buffer_.size();
+    checksum_ = fnv1a(encode_buffer_, checksum_);
   }
   // Stores the row count, total size and checksum in `metadata`.
-  void fill(SnapshotMetadata& metadata) const {
+  void copy_totals_to(SnapshotMetadata& metadata) const {
     metadata.row_count = row_count_;
     metadata.size_bytes = size_bytes_;
     metadata.checksum = checksum_;
@@ -91,11 +91,11 @@ class RowChecksum {
   std::uint64_t size_bytes_ = 0;
   std::uint64_t checksum_ = kFnv1aOffsetBasis;
   // A reusable buffer for one encoded row.
-  std::string row_;
+  std::string encode_buffer_;
 };
 
 // Returns the log position and configuration of `state` as a raft::Snapshot.
-[[nodiscard]] inline raft::Snapshot snapshot_of(const MachineState& state) {
+[[nodiscard]] inline raft::Snapshot to_raft_snapshot(const MachineState& state) {
   return {state.applied_index, state.applied_term, state.configuration, state.configuration_index};
 }
 
@@ -103,37 +103,39 @@ class RowChecksum {
 rocksdb::Status remove_tree(rocksdb::Env& env, const std::string& path);
 
 // A RocksDB checkpoint, opened read-only to read one of its column families.
-class OpenCheckpoint {
+class ReadOnlyCheckpoint {
  public:
-  [[nodiscard]] static Result<std::unique_ptr<OpenCheckpoint>> open(rocksdb::Env& env,
-                                                                    const std::string& path,
-                                                                    const std::string& family);
-  OpenCheckpoint(const OpenCheckpoint&) = delete;
-  OpenCheckpoint& operator=(const OpenCheckpoint&) = delete;
-  ~OpenCheckpoint() {
-    for (rocksdb::ColumnFamilyHandle* handle : handles_) {
+  [[nodiscard]] static Result<std::unique_ptr<ReadOnlyCheckpoint>> open(rocksdb::Env& env,
+                                                                        const std::string& path,
+                                                                        const std::string& family);
+  ReadOnlyCheckpoint(const ReadOnlyCheckpoint&) = delete;
+  ReadOnlyCheckpoint& operator=(const ReadOnlyCheckpoint&) = delete;
+  ~ReadOnlyCheckpoint() {
+    for (rocksdb::ColumnFamilyHandle* handle : family_handles_) {
       db_->DestroyColumnFamilyHandle(handle).PermitUncheckedError();
     }
   }
 
   [[nodiscard]] rocksdb::DB& db() const { return *db_; }
-  [[nodiscard]] rocksdb::ColumnFamilyHandle& family() const { return *handles_.back(); }
+  [[nodiscard]] rocksdb::ColumnFamilyHandle& column_family() const {
+    return *family_handles_.back();
+  }
   // Returns an iterator over the checkpoint's rows. It does not fill the block cache.
-  [[nodiscard]] std::unique_ptr<rocksdb::Iterator> iterate() const {
+  [[nodiscard]] std::unique_ptr<rocksdb::Iterator> new_iterator() const {
     rocksdb::ReadOptions options;
     options.fill_cache = false;
     options.total_order_seek = true;
-    return std::unique_ptr<rocksdb::Iterator>(db_->NewIterator(options, &family()));
+    return std::unique_ptr<rocksdb::Iterator>(db_->NewIterator(options, &column_family()));
   }
 
  private:
-  OpenCheckpoint() = default;
+  ReadOnlyCheckpoint() = default;
 
   // A filter that stops WAL replay at missing records, which RocksDB would silently skip. A
   // checkpoint's WAL may lack records if it was copied during a write.
-  WalContinuity wal_continuity_{WalContinuity::Mode::kReplay};
+  WalGapDetector wal_gap_detector_{WalGapDetector::Mode::kReplay};
   std::unique_ptr<rocksdb::DB> db_;
-  std::vector<rocksdb::ColumnFamilyHandle*> handles_;
+  std::vector<rocksdb::ColumnFamilyHandle*> family_handles_;
 };
 
 // A complete snapshot on disk. Its files exist at least as long as this object.
@@ -153,11 +155,11 @@ struct SnapshotOnDisk {
   }
 
   // Returns the path of the snapshot's RocksDB checkpoint.
-  [[nodiscard]] std::string checkpoint() const { return path + "/checkpoint"; }
+  [[nodiscard]] std::string checkpoint_path() const { return path + "/checkpoint"; }
 
   rocksdb::Env& env;
   std::string path;
-  std::string family;
+  std::string column_family_name;
   SnapshotMetadata metadata;
   std::atomic<bool> should_delete_files{false};  // whether the destructor deletes the snapshot
 };
@@ -166,7 +168,7 @@ struct SnapshotOnDisk {
 class CheckpointReader final : public SnapshotReader {
  public:
   CheckpointReader(std::shared_ptr<const SnapshotOnDisk> stored,
-                   std::unique_ptr<OpenCheckpoint> checkpoint)
+                   std::unique_ptr<ReadOnlyCheckpoint> checkpoint)
       : snapshot_(std::move(stored)), checkpoint_(std::move(checkpoint)) {}
 
   [[nodiscard]] Result<SnapshotRows> read(std::string_view after_key,
@@ -186,7 +188,7 @@ class CheckpointReader final : public SnapshotReader {
   }
 
   std::shared_ptr<const SnapshotOnDisk> snapshot_;
-  std::unique_ptr<OpenCheckpoint> checkpoint_;
+  std::unique_ptr<ReadOnlyCheckpoint> checkpoint_;
   std::unique_ptr<rocksdb::Iterator> iterator_;  // positioned at the row after last_key_
   std::string last_key_;
   // The checksum of all rows up to last_checksummed_key_; valid only if no rows were skipped.
@@ -206,30 +208,30 @@ class SnapshotDirectory {
   [[nodiscard]] Result<void> open();
 
   // A function that syncs RocksDB's WAL, and returns false if that fails.
-  using Sync = std::function<bool()>;
+  using SyncWal = std::function<bool()>;
   // Builds a snapshot of `generation`, the current data of `group` in `db`. Reuses the newest
   // snapshot if no entry was applied since. Ends early with an Error when `stop` becomes true.
   [[nodiscard]] Result<SnapshotMetadata> build(rocksdb::DB& db, GroupId group,
-                                               const StoreGeneration& generation,
+                                               const DataGeneration& generation,
                                                const ClusterMembership& membership,
-                                               const Sync& sync, const std::atomic<bool>& stop);
+                                               const SyncWal& sync, const std::atomic<bool>& stop);
   // Returns the metadata of the group's newest snapshot, or nullopt if it has none.
-  [[nodiscard]] std::optional<SnapshotMetadata> newest(GroupId group) const {
+  [[nodiscard]] std::optional<SnapshotMetadata> newest_metadata(GroupId group) const {
     const std::lock_guard lock(mutex_);
     const auto next_group = snapshots_.lower_bound({group + 1, Index{}});
     if (next_group == snapshots_.begin() || std::prev(next_group)->first.first != group)
       return std::nullopt;
     return std::prev(next_group)->second->metadata;
   }
-  [[nodiscard]] Result<std::shared_ptr<SnapshotReader>> read(GroupId group, Index index);
+  [[nodiscard]] Result<std::shared_ptr<SnapshotReader>> open_reader(GroupId group, Index index);
   // Unregisters and returns the snapshot of `group` at `index`, or null if there is none. Its files
   // are deleted when the returned pointer and all readers are destroyed.
-  [[nodiscard]] std::shared_ptr<const store_detail::SnapshotOnDisk> take(GroupId group,
-                                                                         Index index);
+  [[nodiscard]] std::shared_ptr<const store_detail::SnapshotOnDisk> unregister_snapshot(
+      GroupId group, Index index);
 
   // Returns a writer for an incoming snapshot. Returns an error if its directory can't be created,
   // or if an earlier transfer has shown that the disk is too small.
-  [[nodiscard]] Result<std::shared_ptr<SnapshotWriter>> receive(
+  [[nodiscard]] Result<std::shared_ptr<SnapshotWriter>> create_writer(
       const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
       DiskSpace& space);
   // Returns whether a snapshot exists or is being built. A snapshot has hard links to RocksDB's
@@ -239,21 +241,21 @@ class SnapshotDirectory {
     return is_building_ || !snapshots_.empty();
   }
   // Creates an empty temporary directory and returns its path. The next open() deletes it.
-  [[nodiscard]] Result<std::string> make_directory(const char* purpose);
+  [[nodiscard]] Result<std::string> make_temp_directory(const char* purpose);
 
  private:
   using SnapshotPtr = std::shared_ptr<store_detail::SnapshotOnDisk>;
   using Id = std::pair<GroupId, Index>;
 
   // Returns the directory name of a snapshot, such as "1-00000000000000012345" (group and index).
-  [[nodiscard]] static std::string name_of(Id id) {
+  [[nodiscard]] static std::string directory_name_of(Id id) {
     const std::string index = std::to_string(id.second.value);
     return std::to_string(id.first.value) + "-" + std::string(20 - index.size(), '0') + index;
   }
   // Returns whether `name` is the directory name of snapshot `id`, with or without a suffix like
   // "-2".
-  [[nodiscard]] static bool is_name_of(Id id, std::string_view name) {
-    const std::string plain = name_of(id);
+  [[nodiscard]] static bool is_directory_name_of(Id id, std::string_view name) {
+    const std::string plain = directory_name_of(id);
     if (!name.starts_with(plain)) return false;
     name.remove_prefix(plain.size());
     if (name.empty()) return true;
@@ -262,7 +264,7 @@ class SnapshotDirectory {
   }
   // Returns a directory path for snapshot `id` that does not exist yet.
   [[nodiscard]] std::string unused_path(Id id) const {
-    const std::string plain = path_ + "/" + name_of(id);
+    const std::string plain = path_ + "/" + directory_name_of(id);
     std::string path = plain;
     for (int number = 2; env_.FileExists(path).ok(); ++number) {
       path = plain + "-" + std::to_string(number);
@@ -271,19 +273,20 @@ class SnapshotDirectory {
   }
   // Loads the metadata of the snapshot at `path`. Returns null if `path` is unreadable or not a
   // snapshot. The caller then deletes `path`, because a snapshot can be built again.
-  [[nodiscard]] SnapshotPtr load(const std::string& path) const {
+  [[nodiscard]] SnapshotPtr load_snapshot_metadata(const std::string& path) const {
     auto stored = std::make_shared<store_detail::SnapshotOnDisk>(env_, path);
     std::string record;
     if (!rocksdb::ReadFileToString(&env_, path + "/metadata", &record).ok()) return nullptr;
-    if (!rocksdb::ReadFileToString(&env_, path + "/family", &stored->family).ok()) return nullptr;
+    if (!rocksdb::ReadFileToString(&env_, path + "/family", &stored->column_family_name).ok())
+      return nullptr;
     Result<SnapshotMetadata> metadata = codec::decode_snapshot_metadata(record);
     if (!metadata) return nullptr;
     stored->metadata = std::move(*metadata);
     return stored;
   }
-  [[nodiscard]] Result<void> fill(const std::string& directory, rocksdb::DB& db, GroupId group,
-                                  const std::string& family, const Sync& sync,
-                                  const std::atomic<bool>& stop, SnapshotMetadata& metadata);
+  [[nodiscard]] Result<void> create_and_scan_checkpoint(
+      const std::string& directory, rocksdb::DB& db, GroupId group, const std::string& family,
+      const SyncWal& sync, const std::atomic<bool>& stop, SnapshotMetadata& metadata);
   [[nodiscard]] Result<void> finalize_snapshot(const std::string& directory,
                                                const SnapshotPtr& stored);
   void register_snapshot(const SnapshotPtr& stored) {
@@ -312,7 +315,7 @@ class SnapshotDirectory {
   std::atomic<bool> is_building_{false};
   // For each group, how many bytes of disk 1 KB of snapshot rows needs. The ratio is measured when
   // an incoming snapshot runs out of disk space, and is 0 until then.
-  std::array<std::atomic<std::uint64_t>, kMaxGroups> disk_bytes_per_kb_{};
+  std::array<std::atomic<std::uint64_t>, kMaxGroups> disk_bytes_per_row_kb_{};
   mutable std::mutex mutex_;  // guards the members below
   std::map<Id, SnapshotPtr> snapshots_;
 };
@@ -330,13 +333,14 @@ class IncomingSnapshot final : public SnapshotWriter {
  public:
   // A function that returns an error if the disk has no room for more rows. It is called before
   // each write, with the size of the rows so far and their size on disk.
-  using CheckRoom = std::function<Result<void>(std::uint64_t row_bytes, std::uint64_t disk_bytes)>;
+  using DiskSpaceCheck =
+      std::function<Result<void>(std::uint64_t row_bytes, std::uint64_t disk_bytes)>;
 
   // Prepares to receive a snapshot into the empty `directory`, which the destructor deletes.
   IncomingSnapshot(rocksdb::Env& env, std::string directory, SnapshotMetadata metadata,
-                   const rocksdb::ColumnFamilyOptions& family, CheckRoom check_room)
+                   const rocksdb::ColumnFamilyOptions& family, DiskSpaceCheck check_room)
       : env_(env),
-        check_room_(std::move(check_room)),
+        check_disk_space_(std::move(check_room)),
         directory_(std::move(directory)),
         metadata_(std::move(metadata)),
         options_(rocksdb::DBOptions(), family) {
@@ -359,22 +363,24 @@ class IncomingSnapshot final : public SnapshotWriter {
   [[nodiscard]] rocksdb::Status ingest(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family);
 
  private:
-  static constexpr std::uint64_t kTableSizeBytes = 64 << 20;
+  static constexpr std::uint64_t kTargetTableSizeBytes = 64 << 20;
 
-  [[nodiscard]] rocksdb::Status add(std::string_view key, std::string_view value) {
+  [[nodiscard]] rocksdb::Status add_row(std::string_view key, std::string_view value) {
     row_checksum_.add(key, value);
     rocksdb::Status status;
-    if (table_writer_ != nullptr && table_writer_->FileSize() >= kTableSizeBytes)
-      status = end_table();
+    if (table_writer_ != nullptr && table_writer_->FileSize() >= kTargetTableSizeBytes)
+      status = finish_table_file();
     if (status.ok() && table_writer_ == nullptr) {
       table_paths_.push_back(directory_ + "/" + std::to_string(table_paths_.size() + 1) + ".sst");
       table_writer_ = std::make_unique<rocksdb::SstFileWriter>(rocksdb::EnvOptions(), options_);
       status = table_writer_->Open(table_paths_.back());
     }
-    return status.ok() ? table_writer_->Put(StoreMap::slice(key), StoreMap::slice(value)) : status;
+    return status.ok() ? table_writer_->Put(ColumnFamilyMap::to_slice(key),
+                                            ColumnFamilyMap::to_slice(value))
+                       : status;
   }
   // Finishes and syncs the current table file.
-  [[nodiscard]] rocksdb::Status end_table() {
+  [[nodiscard]] rocksdb::Status finish_table_file() {
     finished_table_bytes_ += table_writer_->FileSize();
     rocksdb::Status status = table_writer_->Finish();
     table_writer_.reset();
@@ -386,7 +392,7 @@ class IncomingSnapshot final : public SnapshotWriter {
     if (encoded_machine_state_.empty()) return make_error("does not contain its log position");
     const Result<MachineState> state = codec::decode_machine_state(encoded_machine_state_);
     if (!state) return make_error("can't be read: " + state.error().text);
-    if (store_detail::snapshot_of(*state) != metadata_.snapshot) {
+    if (store_detail::to_raft_snapshot(*state) != metadata_.snapshot) {
       return make_error("has another log position than its metadata");
     }
     return {};
@@ -398,7 +404,7 @@ class IncomingSnapshot final : public SnapshotWriter {
 
   rocksdb::Env& env_;
   // A callback that returns an error if the disk has no space for more rows.
-  CheckRoom check_room_;
+  DiskSpaceCheck check_disk_space_;
   std::uint64_t finished_table_bytes_ = 0;  // total size of the finished table files
   std::string directory_;
   SnapshotMetadata metadata_;
@@ -433,9 +439,8 @@ inline rocksdb::Status remove_tree(rocksdb::Env& env, const std::string& path) {
 }
 
 // Opens the checkpoint at `path` read-only, without a block cache and with few open files.
-inline Result<std::unique_ptr<OpenCheckpoint>> OpenCheckpoint::open(rocksdb::Env& env,
-                                                                    const std::string& path,
-                                                                    const std::string& family) {
+inline Result<std::unique_ptr<ReadOnlyCheckpoint>> ReadOnlyCheckpoint::open(
+    rocksdb::Env& env, const std::string& path, const std::string& family) {
   rocksdb::DBOptions options;
   options.env = &env;
   options.info_log = std::make_shared<NullLogger>();
@@ -449,13 +454,13 @@ inline Result<std::unique_ptr<OpenCheckpoint>> OpenCheckpoint::open(rocksdb::Env
   family_options.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table));
   const std::vector<rocksdb::ColumnFamilyDescriptor> families{
       {rocksdb::kDefaultColumnFamilyName, family_options}, {family, family_options}};
-  std::unique_ptr<OpenCheckpoint> checkpoint(new OpenCheckpoint());
-  const Result<WalCheckResult> wal_check = examine_wal(options, path, families);
+  std::unique_ptr<ReadOnlyCheckpoint> checkpoint(new ReadOnlyCheckpoint());
+  const Result<WalCheckResult> wal_check = check_wal_for_gaps(options, path, families);
   if (!wal_check) return Error{path + " can't be read: " + wal_check.error().text};
-  checkpoint->wal_continuity_.expect_start_after(wal_check->flushed_sequence);
-  options.wal_filter = &checkpoint->wal_continuity_;
-  const rocksdb::Status status = store_detail::open_into(checkpoint->db_, [&](auto* db) {
-    return rocksdb::DB::OpenForReadOnly(options, path, families, &checkpoint->handles_, db);
+  checkpoint->wal_gap_detector_.set_flushed_sequence(wal_check->flushed_sequence);
+  options.wal_filter = &checkpoint->wal_gap_detector_;
+  const rocksdb::Status status = store_detail::open_into_unique_ptr(checkpoint->db_, [&](auto* db) {
+    return rocksdb::DB::OpenForReadOnly(options, path, families, &checkpoint->family_handles_, db);
   });
   if (!status.ok()) return Error{path + " can't be read: " + status.ToString()};
   return checkpoint;
@@ -464,9 +469,10 @@ inline Result<std::unique_ptr<OpenCheckpoint>> OpenCheckpoint::open(rocksdb::Env
 inline Result<SnapshotRows> CheckpointReader::read(std::string_view after_key,
                                                    std::size_t max_size_bytes) {
   if (iterator_ == nullptr || after_key.empty() || after_key != last_key_) {
-    iterator_ = checkpoint_->iterate();
-    iterator_->Seek(StoreMap::slice(after_key));
-    if (!after_key.empty() && iterator_->Valid() && iterator_->key() == StoreMap::slice(after_key))
+    iterator_ = checkpoint_->new_iterator();
+    iterator_->Seek(ColumnFamilyMap::to_slice(after_key));
+    if (!after_key.empty() && iterator_->Valid() &&
+        iterator_->key() == ColumnFamilyMap::to_slice(after_key))
       iterator_->Next();
     last_key_ = after_key;
     can_verify_checksum_ = can_verify_checksum_ && after_key <= last_checksummed_key_;
@@ -480,8 +486,8 @@ inline Result<SnapshotRows> CheckpointReader::read(std::string_view after_key,
   }
   if (!iterator_->status().ok()) return make_error(iterator_->status().ToString());
   rows.last_key = last_key_;
-  rows.last = !iterator_->Valid();
-  if (rows.last && can_verify_checksum_ && !row_checksum_.matches(snapshot_->metadata)) {
+  rows.is_last_chunk = !iterator_->Valid();
+  if (rows.is_last_chunk && can_verify_checksum_ && !row_checksum_.matches(snapshot_->metadata)) {
     return make_error("its rows have changed since it was built");
   }
   return rows;
@@ -497,9 +503,10 @@ inline Result<void> SnapshotDirectory::open() {
   for (const std::string& name : names) {
     if (name == "." || name == "..") continue;
     const std::string path = path_ + "/" + name;
-    const SnapshotPtr stored = load(path);
+    const SnapshotPtr stored = load_snapshot_metadata(path);
     if (stored != nullptr &&
-        is_name_of({stored->metadata.group, stored->metadata.snapshot.last_included_index}, name)) {
+        is_directory_name_of(
+            {stored->metadata.group, stored->metadata.snapshot.last_included_index}, name)) {
       register_snapshot(stored);
       continue;
     }
@@ -509,7 +516,7 @@ inline Result<void> SnapshotDirectory::open() {
   return {};
 }
 
-inline Result<std::string> SnapshotDirectory::make_directory(const char* purpose) {
+inline Result<std::string> SnapshotDirectory::make_temp_directory(const char* purpose) {
   const std::string path =
       path_ + "/" + purpose + "-" + std::to_string(next_directory_number_.fetch_add(1));
   rocksdb::Status status = env_.CreateDirIfMissing(path_);
@@ -521,23 +528,24 @@ inline Result<std::string> SnapshotDirectory::make_directory(const char* purpose
 }
 
 inline Result<SnapshotMetadata> SnapshotDirectory::build(rocksdb::DB& db, GroupId group,
-                                                         const StoreGeneration& generation,
+                                                         const DataGeneration& generation,
                                                          const ClusterMembership& membership,
-                                                         const Sync& sync,
+                                                         const SyncWal& sync,
                                                          const std::atomic<bool>& stop) {
   const Result<MachineState> state =
-      detail::read_state(generation.on_disk(), store_detail::state_key(group));
+      detail::read_machine_state(generation.disk_view(), store_detail::machine_state_key(group));
   if (!state) return state.error();
-  std::optional<SnapshotMetadata> before = newest(group);
+  std::optional<SnapshotMetadata> before = newest_metadata(group);
   if (before && before->snapshot.last_included_index == state->applied_index) return *before;
-  const Result<std::string> directory = make_directory("building");
+  const Result<std::string> directory = make_temp_directory("building");
   if (!directory) return directory.error();
-  const std::string family = generation.family().GetName();
+  const std::string family = generation.column_family().GetName();
   SnapshotMetadata metadata;
   metadata.group = group;
   metadata.membership = membership;
   is_building_ = true;
-  Result<void> build_result = fill(*directory, db, group, family, sync, stop, metadata);
+  Result<void> build_result =
+      create_and_scan_checkpoint(*directory, db, group, family, sync, stop, metadata);
   is_building_ = false;
   if (!build_result) {
     store_detail::remove_tree(env_, *directory).PermitUncheckedError();
@@ -545,7 +553,7 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build(rocksdb::DB& db, GroupI
   }
   auto stored = std::make_shared<store_detail::SnapshotOnDisk>(
       env_, unused_path({group, metadata.snapshot.last_included_index}));
-  stored->family = family;
+  stored->column_family_name = family;
   stored->metadata = metadata;
   if (Result<void> done = finalize_snapshot(*directory, stored); !done) return done.error();
   register_snapshot(stored);
@@ -553,30 +561,31 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build(rocksdb::DB& db, GroupI
 }
 
 // Creates a RocksDB checkpoint in `directory`, and reads the group's rows to fill in `metadata`.
-inline Result<void> SnapshotDirectory::fill(const std::string& directory, rocksdb::DB& db,
-                                            GroupId group, const std::string& family,
-                                            const Sync& sync, const std::atomic<bool>& stop,
-                                            SnapshotMetadata& metadata) {
+inline Result<void> SnapshotDirectory::create_and_scan_checkpoint(
+    const std::string& directory, rocksdb::DB& db, GroupId group, const std::string& family,
+    const SyncWal& sync, const std::atomic<bool>& stop, SnapshotMetadata& metadata) {
   rocksdb::Checkpoint* raw_checkpoint = nullptr;
   rocksdb::Status status = rocksdb::Checkpoint::Create(&db, &raw_checkpoint);
   const std::unique_ptr<rocksdb::Checkpoint> checkpoint(raw_checkpoint);
   if (status.ok()) status = checkpoint->CreateCheckpoint(directory + "/checkpoint");
   if (!status.ok()) return io_error("built", status);
   if (!sync()) return Error{"no snapshot was built, because the storage has failed"};
-  const auto opened = store_detail::OpenCheckpoint::open(env_, directory + "/checkpoint", family);
+  const auto opened =
+      store_detail::ReadOnlyCheckpoint::open(env_, directory + "/checkpoint", family);
   if (!opened) return opened.error();
-  const StoreMap map((*opened)->db(), (*opened)->family(), ReadFrom::kDisk);
-  const Result<MachineState> state = detail::read_state(map, store_detail::state_key(group));
+  const ColumnFamilyMap map((*opened)->db(), (*opened)->column_family(), ReadTier::kDisk);
+  const Result<MachineState> state =
+      detail::read_machine_state(map, store_detail::machine_state_key(group));
   if (!state) return state.error();
   store_detail::RowChecksum sum;
-  const auto at = (*opened)->iterate();
+  const auto at = (*opened)->new_iterator();
   for (at->SeekToFirst(); at->Valid() && !stop; at->Next()) {
     sum.add(at->key().ToStringView(), at->value().ToStringView());
   }
   if (stop) return Error{"no snapshot was built, because the node is stopping"};
   if (!at->status().ok()) return io_error("read", at->status());
-  sum.fill(metadata);
-  metadata.snapshot = store_detail::snapshot_of(*state);
+  sum.copy_totals_to(metadata);
+  metadata.snapshot = store_detail::to_raft_snapshot(*state);
   metadata.created_at_ms = wall_clock_us() / 1000;
   return {};
 }
@@ -588,7 +597,7 @@ inline Result<void> SnapshotDirectory::finalize_snapshot(const std::string& dire
   const auto write = [&](const char* name, const std::string& content) {
     return rocksdb::WriteStringToFile(&env_, content, directory + "/" + name, /*sync=*/true);
   };
-  rocksdb::Status status = write("family", stored->family);
+  rocksdb::Status status = write("family", stored->column_family_name);
   if (status.ok()) status = write("metadata", codec::encode(stored->metadata));
   if (status.ok()) status = sync_directory(env_, directory);
   if (status.ok()) status = env_.RenameFile(directory, stored->path);
@@ -598,7 +607,8 @@ inline Result<void> SnapshotDirectory::finalize_snapshot(const std::string& dire
   return io_error("put away", status);
 }
 
-inline Result<std::shared_ptr<SnapshotReader>> SnapshotDirectory::read(GroupId group, Index index) {
+inline Result<std::shared_ptr<SnapshotReader>> SnapshotDirectory::open_reader(GroupId group,
+                                                                              Index index) {
   SnapshotPtr stored;
   {
     const std::lock_guard lock(mutex_);
@@ -609,14 +619,15 @@ inline Result<std::shared_ptr<SnapshotReader>> SnapshotDirectory::read(GroupId g
     return Error{"there is no snapshot of group " + std::to_string(group.value) +
                  " as of its entry " + std::to_string(index.value) + " any more"};
   }
-  auto checkpoint = store_detail::OpenCheckpoint::open(env_, stored->checkpoint(), stored->family);
+  auto checkpoint = store_detail::ReadOnlyCheckpoint::open(env_, stored->checkpoint_path(),
+                                                           stored->column_family_name);
   if (!checkpoint) return checkpoint.error();
   return std::shared_ptr<SnapshotReader>(
       std::make_shared<store_detail::CheckpointReader>(std::move(stored), std::move(*checkpoint)));
 }
 
-inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::take(GroupId group,
-                                                                                   Index index) {
+inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::unregister_snapshot(
+    GroupId group, Index index) {
   const std::lock_guard lock(mutex_);
   const auto found = snapshots_.find({group, index});
   if (found == snapshots_.end()) return nullptr;
@@ -631,7 +642,7 @@ inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::ta
 // Returns a writer for an incoming snapshot. The writer fails before the disk is full, so that the
 // node keeps running. The snapshot's compressed size is unknown in advance, so the first transfer
 // is always allowed to start.
-inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::receive(
+inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
     const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
     DiskSpace& space) {
   const std::uint64_t min_free_bytes =
@@ -640,14 +651,14 @@ inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::receive(
       "the disk of " + path_ + " has no room for a snapshot of " +
       std::to_string(metadata.size_bytes >> 20) +
       " MB in addition to the old data: enlarge the disk, or replace this node by an empty one"};
-  std::atomic<std::uint64_t>& disk_bytes_per_kb = disk_bytes_per_kb_.at(metadata.group.value);
+  std::atomic<std::uint64_t>& disk_bytes_per_kb = disk_bytes_per_row_kb_.at(metadata.group.value);
   const std::uint64_t needed_bytes = metadata.size_bytes / 1024 * disk_bytes_per_kb;
   if (needed_bytes != 0 && needed_bytes + min_free_bytes > space.free_bytes()) return no_room;
-  const Result<std::string> directory = make_directory("incoming");
+  const Result<std::string> directory = make_temp_directory("incoming");
   if (!directory) return directory.error();
   const auto check_room = [&space, &disk_bytes_per_kb, min_free_bytes, no_room](
                               std::uint64_t row_bytes, std::uint64_t disk_bytes) -> Result<void> {
-    space.measure();
+    space.measure_free_space();
     if (row_bytes == 0 || space.free_bytes() >= min_free_bytes) return {};
     disk_bytes_per_kb = disk_bytes * 1024 / row_bytes + 1;
     return no_room;
@@ -659,15 +670,16 @@ inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::receive(
 inline Result<void> IncomingSnapshot::write(std::string_view rows) {
   const std::uint64_t disk_bytes =
       finished_table_bytes_ + (table_writer_ != nullptr ? table_writer_->FileSize() : 0);
-  if (Result<void> room = check_room_(row_checksum_.size_bytes(), disk_bytes); !room) return room;
+  if (Result<void> room = check_disk_space_(row_checksum_.size_bytes(), disk_bytes); !room)
+    return room;
   std::string_view key;
   std::string_view value;
   while (take_row(rows, key, value)) {
     if (key <= last_key_) return make_error("has rows out of order");
-    if (const rocksdb::Status status = add(key, value); !status.ok()) {
+    if (const rocksdb::Status status = add_row(key, value); !status.ok()) {
       return make_error("could not be written to " + directory_ + ": " + status.ToString());
     }
-    if (key == store_detail::state_key(metadata_.group)) encoded_machine_state_ = value;
+    if (key == store_detail::machine_state_key(metadata_.group)) encoded_machine_state_ = value;
     last_key_ = key;
   }
   if (!rows.empty()) return make_error("ends with an incomplete row");
@@ -676,7 +688,7 @@ inline Result<void> IncomingSnapshot::write(std::string_view rows) {
 
 inline Result<void> IncomingSnapshot::finish() {
   if (Result<void> checked = check_against_metadata(); !checked) return checked;
-  rocksdb::Status status = end_table();
+  rocksdb::Status status = finish_table_file();
   if (status.ok()) status = store_detail::sync_directory(env_, directory_);
   if (!status.ok()) {
     return make_error("could not be written to " + directory_ + ": " + status.ToString());

@@ -36,11 +36,11 @@ struct StoreMeasurements {
 // All statistics of a store: the periodic measurements, plus counters and timings.
 struct StoreStats : StoreMeasurements {
   std::uint64_t unsynced_age_ms = 0;     // age of the oldest write that is not durable
-  std::uint64_t batches = 0;             // number of RocksDB batches with Raft log writes
-  std::uint64_t syncs = 0;               // number of syncs of RocksDB's WAL
+  std::uint64_t log_write_batches = 0;   // number of RocksDB batches with Raft log writes
+  std::uint64_t wal_syncs = 0;           // number of syncs of RocksDB's WAL
   std::uint64_t written_rows = 0;        // number of changed rows written to RocksDB
   std::uint64_t apply_delay_us = 0;      // total time that applying entries waited for compactions
-  std::uint64_t log_cuts = 0;            // number of Raft log compactions
+  std::uint64_t log_compactions = 0;     // number of Raft log compactions
   std::uint64_t log_reclaim_passes = 0;  // passes that removed deleted log entries from disk
   std::uint64_t snapshots_built = 0;
   std::uint64_t snapshots_received = 0;  // counts only complete transfers

@@ -2,7 +2,7 @@
 // seshat/store/stopped_node.hpp - what the data directory of a node contains while the node does
 // not run, and how to make a new cluster of it.
 //
-//   examine_stopped_node(dir) ──> StoppedNode; changes nothing
+//   examine_stopped_node(dir) ──> StoppedNodeSummary; changes nothing
 //   recover_stopped_node(dir) ──> one atomic write: a new cluster id, and this node as the only member
 //
 // Recovery is for a cluster that has lost a majority of its nodes for good. Everything that the
@@ -28,7 +28,7 @@
 namespace seshat {
 
 // A summary of the data directory of a node that is not running.
-struct StoppedNode {
+struct StoppedNodeSummary {
   std::string data_dir;  // an absolute path
   NodeIdentity identity;
   // The cluster's members, as last known to this node.
@@ -39,69 +39,69 @@ struct StoppedNode {
   bool was_learner = false;
 
   // The shards whose other members were all asked to leave the cluster.
-  std::vector<GroupId> stuck_shards = {};
+  std::vector<GroupId> shards_without_quorum = {};
   bool has_lost_nodes = false;  // whether members that were asked to leave still host shards
 
   // Positions in the data group's log. With many shards, each index is the sum over all shards, and
   // the term is the highest one.
-  Index applied;    // last entry whose effects are in the data on disk
-  Index committed;  // last entry that is known to be committed
-  Index last;       // last entry in the log
+  Index applied_index;  // last entry whose effects are in the data on disk
+  Index commit_index;   // last entry that is known to be committed
+  Index last_index;     // last entry in the log
   Term last_term;
   std::uint64_t key_count = 0;  // number of keys in the data on disk
   // The time of the last write to a key, in Unix milliseconds by the leader's clock; 0 if unknown.
   std::uint64_t last_write_ms = 0;
 
   // The end of one group's log, for comparison with other surviving nodes.
-  struct Group {
+  struct GroupLogEnd {
     GroupId id;
     GroupKind kind = GroupKind::kData;
     Term term;
-    Index last;                       // index of the last entry in the group's log
+    Index last_index;                 // index of the last entry in the group's log
     std::uint64_t last_write_ms = 0;  // time of the last write to a key; 0: unknown
   };
-  std::vector<Group> groups = {};
+  std::vector<GroupLogEnd> groups = {};
 
-  // The data that a recovery would lose. Only a dry run (RecoveryMode::kPlan) fills `losses` and
+  // The data that a recovery would lose. Only a dry run (RecoveryMode::kDryRun) fills `losses` and
   // `lagging_shards`.
   RecoveryLosses losses = {};
-  // The shards in `stuck_shards` whose local log lacks the end of a key move between shards.
+  // The shards in `shards_without_quorum` whose local log lacks the end of a key move between shards.
   std::vector<GroupId> lagging_shards = {};
 
   // Returns whether the node has ever received an entry of a data shard from a leader.
   [[nodiscard]] bool has_data() const {
-    const auto sql = std::ranges::find(groups, GroupKind::kSql, &Group::kind);
-    return last != (sql == groups.end() ? Index{} : sql->last);
+    const auto sql = std::ranges::find(groups, GroupKind::kSql, &GroupLogEnd::kind);
+    return last_index != (sql == groups.end() ? Index{} : sql->last_index);
   }
 };
 
 // Describes the data directory of a stopped node, without changing it. An error says what is wrong
 // with the directory and what to do.
 template <class = void>
-[[nodiscard]] Result<StoppedNode> examine_stopped_node(const std::string& data_dir);
+[[nodiscard]] Result<StoppedNodeSummary> examine_stopped_node(const std::string& data_dir);
 
 enum class RecoveryMode : std::uint8_t {
-  kPlan,     // a dry run: changes nothing, and reports what a recovery would lose
-  kCluster,  // makes this node the only member of a new cluster, even if data is lost
+  kDryRun,      // a dry run: changes nothing, and reports what a recovery would lose
+  kNewCluster,  // makes this node the only member of a new cluster, even if data is lost
   // Keeps the node in its cluster, and only records the shards that it may take over
   // (NodeIdentity::recovers). The running cluster then recovers them (cluster/placement.hpp).
-  kShards,
+  kTakeOverShards,
 };
 
 // Recovers the node in `data_dir` as `mode` specifies, and returns its new state. It is safe to
 // repeat after a crash at any moment. Changes nothing if the node is already the only voter.
 template <class = void>
-[[nodiscard]] Result<StoppedNode> recover_stopped_node(const std::string& data_dir,
-                                                       RecoveryMode mode);
+[[nodiscard]] Result<StoppedNodeSummary> recover_stopped_node(const std::string& data_dir,
+                                                              RecoveryMode mode);
 
 // The error message for a directory without data. The caller puts the path in front of it.
-inline constexpr std::string_view kNothingToRecover =
+inline constexpr std::string_view kNothingToRecoverMessage =
     " contains nothing to recover, because this node never received any data. Use the directory of "
     "another node, or restore a backup";
 
 #ifdef SESHAT_SEPARATE_UNITS  // src/units/storage.cpp instantiates these templates
-extern template Result<StoppedNode> examine_stopped_node<>(const std::string&);
-extern template Result<StoppedNode> recover_stopped_node<>(const std::string&, RecoveryMode);
+extern template Result<StoppedNodeSummary> examine_stopped_node<>(const std::string&);
+extern template Result<StoppedNodeSummary> recover_stopped_node<>(const std::string&, RecoveryMode);
 #endif
 
 }  // namespace seshat

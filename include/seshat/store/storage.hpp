@@ -97,7 +97,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Returns the group's applied data. Lookups return kNotInMemory instead of waiting for the disk.
   [[nodiscard]] virtual const OrderedMap& cached(GroupId group) const = 0;
   // Runs `work` with the group's applied data, on a thread that may wait for the disk.
-  virtual void read_from_disk(GroupId group, DiskRead how,
+  virtual void read_from_disk(GroupId group, DiskReadKind how,
                               std::function<void(const OrderedMap&)> work) = 0;
   using FreezeCallback = std::function<void(std::shared_ptr<const OrderedMap>)>;
   // Calls `done`, on any thread, with an immutable view of the group's applied data. Passes nullptr

@@ -16,7 +16,7 @@
 //
 // Cost:    reads the log once more at the start (at most max_total_wal_size).
 // Limit:   damaged tables are detected later by RocksDB's checksums, when they are read.
-// Threads: one owner. DurableMark, below, records what was synced.
+// Threads: one owner. SyncedSequenceFile, below, records what was synced.
 #ifndef SESHAT_STORE_WAL_HPP
 #define SESHAT_STORE_WAL_HPP
 
@@ -50,15 +50,15 @@
 namespace seshat {
 
 // A WAL filter that stops RocksDB's recovery at the first gap in the sequence numbers.
-class WalContinuity final : public rocksdb::WalFilter {
+class WalGapDetector final : public rocksdb::WalFilter {
  public:
   // Whether RocksDB replays the WAL records that pass the check, or ignores them.
   enum class Mode : std::uint8_t { kReplay, kCheckOnly };
 
-  explicit WalContinuity(Mode mode) : mode_(mode) {}
+  explicit WalGapDetector(Mode mode) : mode_(mode) {}
   // Makes the filter also stop if records are missing before the first WAL record.
   // `flushed_sequence` is the last sequence number in the table files.
-  void expect_start_after(std::uint64_t flushed_sequence) {
+  void set_flushed_sequence(std::uint64_t flushed_sequence) {
     max_first_sequence_ = flushed_sequence + 1;
   }
 
@@ -72,7 +72,7 @@ class WalContinuity final : public rocksdb::WalFilter {
   [[nodiscard]] std::uint64_t first_sequence() const { return first_sequence_; }
   [[nodiscard]] std::uint64_t next_sequence() const { return next_sequence_; }
   // Returns the WAL file that contains the last good record.
-  [[nodiscard]] const std::string& file() const { return file_; }
+  [[nodiscard]] const std::string& last_good_file() const { return last_good_file_; }
   // Returns whether the WAL's sequence numbers have a gap, which means that records are missing.
   [[nodiscard]] bool has_gap() const { return has_gap_; }
 
@@ -83,21 +83,21 @@ class WalContinuity final : public rocksdb::WalFilter {
   std::uint64_t first_sequence_ = 0;
   std::uint64_t next_sequence_ = 0;
   // The WAL file that contains the last good record.
-  std::string file_;
+  std::string last_good_file_;
   bool has_gap_ = false;
 };
 
 struct WalCheckResult {
-  std::uint64_t sequence = 0;          // sequence number up to which no change is missing
-  std::uint64_t flushed_sequence = 0;  // last sequence number that is contained in tables
-  std::string file;  // the WAL file with the last good record; empty if there is none
+  std::uint64_t last_intact_sequence = 0;  // sequence number up to which no change is missing
+  std::uint64_t flushed_sequence = 0;      // last sequence number that is contained in tables
+  std::string last_good_file;  // the WAL file with the last good record; empty if there is none
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
+inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
     unsigned long long, const std::string& file, const rocksdb::WriteBatch& batch,
     rocksdb::WriteBatch*, bool*) {
   // A batch starts with its sequence number (write_batch.cc in RocksDB).
@@ -107,7 +107,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
       next_sequence_ == 0 ? sequence <= max_first_sequence_ : sequence == next_sequence_;
   if (count > 0 && !is_contiguous) has_gap_ = true;
   if (has_gap_) return WalProcessingOption::kStopReplay;
-  file_ = file;
+  last_good_file_ = file;
   if (count > 0) {  // RocksDB itself writes empty batches
     if (first_sequence_ == 0) first_sequence_ = sequence;
     next_sequence_ = sequence + count;
@@ -118,10 +118,10 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
 
 // Checks the WAL of the database at `path` for gaps, without modifying any file. Returns the
 // sequence number up to which all changes are present.
-[[nodiscard]] inline Result<WalCheckResult> examine_wal(
+[[nodiscard]] inline Result<WalCheckResult> check_wal_for_gaps(
     const rocksdb::DBOptions& options, const std::string& path,
     const std::vector<rocksdb::ColumnFamilyDescriptor>& families) {
-  WalContinuity continuity(WalContinuity::Mode::kCheckOnly);
+  WalGapDetector continuity(WalGapDetector::Mode::kCheckOnly);
   rocksdb::DBOptions check_options = options;
   check_options.create_if_missing = false;
   check_options.wal_filter = &continuity;
@@ -129,7 +129,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
   check_options.sst_file_manager.reset();
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
   std::unique_ptr<rocksdb::DB> db;
-  const rocksdb::Status status = store_detail::open_into(db, [&](auto* opened) {
+  const rocksdb::Status status = store_detail::open_into_unique_ptr(db, [&](auto* opened) {
     return rocksdb::DB::OpenForReadOnly(check_options, path, families, &handles, opened);
   });
   if (!status.ok()) return Error{status.ToString()};
@@ -139,9 +139,9 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
   // No WAL record was replayed, so the latest sequence number is the last one in the table files.
   const std::uint64_t flushed_sequence = db->GetLatestSequenceNumber();
   const bool is_contiguous = continuity.first_sequence() <= flushed_sequence + 1;
-  WalCheckResult finding{flushed_sequence, flushed_sequence, continuity.file()};
+  WalCheckResult finding{flushed_sequence, flushed_sequence, continuity.last_good_file()};
   if (continuity.next_sequence() != 0 && is_contiguous) {
-    finding.sequence = std::max(flushed_sequence, continuity.next_sequence() - 1);
+    finding.last_intact_sequence = std::max(flushed_sequence, continuity.next_sequence() - 1);
   }
   return finding;
 }
@@ -160,10 +160,10 @@ inline rocksdb::WalFilter::WalProcessingOption WalContinuity::LogRecordFound(
 // overwrite them.
 //
 // Format:  RocksDB's records are unchanged and in the same places. Recovery skips zeros up to the
-//          next block of 32 KB, and so to the end; WalContinuity detects missing records in
+//          next block of 32 KB, and so to the end; WalGapDetector detects missing records in
 //          between.
 // Cost:    everything is written twice. So no zeros are written for a large append, or while the
-//          mean size of recent appends is above kBulkAppendMeanBytes.
+//          mean size of recent appends is above kBulkAppendThresholdBytes.
 // Threads: as for RocksDB's files: one thread appends, one syncs.
 namespace wal_detail {
 
@@ -173,30 +173,31 @@ inline constexpr std::size_t kZeroFillBytes = 256 * 1024;
 // A WAL append larger than this does not write zeros ahead.
 inline constexpr std::size_t kMaxZeroFilledAppendBytes = 128 * 1024;
 // The file is not pre-filled with zeros while the mean size of recent appends exceeds this.
-inline constexpr std::size_t kBulkAppendMeanBytes = 48 * 1024;
+inline constexpr std::size_t kBulkAppendThresholdBytes = 48 * 1024;
 inline constexpr std::size_t kMaxPreallocationBytes = 4 << 20;
 
 // A RocksDB WAL file that is filled with zeros ahead of its appends.
-class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
+class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
  public:
   using Status = rocksdb::IOStatus;
   using Options = rocksdb::IOOptions;
   using Debug = rocksdb::IODebugContext;
 
-  WalFile(std::unique_ptr<rocksdb::FSWritableFile> file,
-          std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_file)
+  ZeroFilledWalFile(std::unique_ptr<rocksdb::FSWritableFile> file,
+                    std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_file)
       : FSWritableFileOwnerWrapper(std::move(file)), zero_fill_file_(std::move(zero_fill_file)) {}
 
   Status Append(const rocksdb::Slice& bytes, const Options& options, Debug* debug) override {
     Status room = zero_fill_ahead(bytes.size(), options, debug);
     if (!room.ok()) return room;
-    return track_failure(FSWritableFileOwnerWrapper::Append(bytes, options, debug));
+    return skip_truncation_on_error(FSWritableFileOwnerWrapper::Append(bytes, options, debug));
   }
   Status Append(const rocksdb::Slice& bytes, const Options& options,
                 const rocksdb::DataVerificationInfo& verification, Debug* debug) override {
     Status room = zero_fill_ahead(bytes.size(), options, debug);
     if (!room.ok()) return room;
-    return track_failure(FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
+    return skip_truncation_on_error(
+        FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
   }
   // Limits preallocation to kMaxPreallocationBytes. RocksDB would reserve 70 MB for each WAL file, so a
   // full disk would seem to have room again whenever RocksDB switched to a new file.
@@ -222,7 +223,7 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     mean_append_bytes_ =
         (7 * mean_append_bytes_ + std::min(size_bytes, kMaxZeroFilledAppendBytes)) / 8;
     const bool is_bulk =
-        size_bytes > kMaxZeroFilledAppendBytes || mean_append_bytes_ > kBulkAppendMeanBytes;
+        size_bytes > kMaxZeroFilledAppendBytes || mean_append_bytes_ > kBulkAppendThresholdBytes;
     if (appended_bytes_ <= zero_fill_end_offset_ || is_bulk || is_disk_full_) return Status::OK();
     const std::uint64_t end = (appended_bytes_ / kZeroFillBytes + 1) * kZeroFillBytes;
     while (from < end) {
@@ -233,14 +234,14 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
       // A full disk is not an error here, because the record itself may still fit.
       is_disk_full_ = made.IsNoSpace();
       if (is_disk_full_) break;
-      if (!made.ok()) return track_failure(made);
+      if (!made.ok()) return skip_truncation_on_error(made);
       from = zero_fill_end_offset_ = to;
     }
     return Status::OK();
   }
   // Records whether a write has failed, and returns its status `written`. After a failure, Close()
   // does not truncate the file.
-  Status track_failure(Status written) {
+  Status skip_truncation_on_error(Status written) {
     if (!written.ok()) zero_fill_end_offset_ = 0;
     return written;
   }
@@ -267,7 +268,7 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
     if (!made.ok() || !std::string_view(path).ends_with(".log")) return made;
     std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_file;
     if (FileSystemWrapper::NewRandomRWFile(path, options, &zero_fill_file, debug).ok()) {
-      *result = std::make_unique<WalFile>(std::move(*result), std::move(zero_fill_file));
+      *result = std::make_unique<ZeroFilledWalFile>(std::move(*result), std::move(zero_fill_file));
     }
     return made;
   }
@@ -308,17 +309,17 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
 // Limit:    the mark may not cover the last second before a power failure (since the last sync()),
 //           or the last 20 ms before a kill (since the last advance()).
 // Threads:  one owner. All functions except sequence() may block on the disk.
-class DurableMark {
+class SyncedSequenceFile {
  public:
   // Opens the durable-mark file at `path`, or durably creates it with sequence number 0.
-  [[nodiscard]] static Result<DurableMark> open(rocksdb::Env& env, const std::string& path) {
+  [[nodiscard]] static Result<SyncedSequenceFile> open(rocksdb::Env& env, const std::string& path) {
     rocksdb::Status status = env.FileExists(path);
     if (status.IsNotFound()) status = create_file(env, path);
     std::unique_ptr<rocksdb::RandomRWFile> file;
     if (status.ok()) status = env.NewRandomRWFile(path, &file, rocksdb::EnvOptions());
-    DurableMark mark(path, std::move(file));
+    SyncedSequenceFile mark(path, std::move(file));
     if (!status.ok()) return mark.io_error("open", status);
-    if (Result<void> loaded = mark.load(); !loaded) return loaded.error();
+    if (Result<void> loaded = mark.load_newest_slot(); !loaded) return loaded.error();
     return mark;
   }
 
@@ -329,13 +330,13 @@ class DurableMark {
   // immediately, but survives a power failure only after the next sync(). Lower values are ignored.
   [[nodiscard]] Result<void> advance(std::uint64_t sequence) {
     if (sequence <= sequence_) return {};
-    return write(sequence);
+    return write_slot(sequence);
   }
   // Raises the file's format version, so that releases without sharding refuse this directory.
   // Every release reads this file first, and reports an unknown version with a clear error.
-  [[nodiscard]] Result<void> exclude_releases_without_shards() {
-    version_ = kVersion;
-    if (Result<void> written = write(sequence_); !written) return written;
+  [[nodiscard]] Result<void> upgrade_to_sharded_format() {
+    format_version_ = kNewestFormatVersion;
+    if (Result<void> written = write_slot(sequence_); !written) return written;
     return sync();
   }
   [[nodiscard]] Result<void> sync() {
@@ -352,7 +353,7 @@ class DurableMark {
   static constexpr std::size_t kSlotDistanceBytes = 4096;
   static constexpr std::size_t kSlotSizeBytes = 28;
   static constexpr std::string_view kMagic = "SESHMARK";
-  static constexpr std::uint32_t kVersion = 2;
+  static constexpr std::uint32_t kNewestFormatVersion = 2;
 
   // A record of the last durable sequence number. The file holds two such records.
   struct Slot {
@@ -361,20 +362,20 @@ class DurableMark {
     std::uint64_t sequence = 0;
   };
 
-  DurableMark(std::string path, std::unique_ptr<rocksdb::RandomRWFile> file)
+  SyncedSequenceFile(std::string path, std::unique_ptr<rocksdb::RandomRWFile> file)
       : path_(std::move(path)), file_(std::move(file)) {}
 
   // Writes `sequence` to the next of the file's two records, without syncing.
-  [[nodiscard]] Result<void> write(std::uint64_t sequence) {
+  [[nodiscard]] Result<void> write_slot(std::uint64_t sequence) {
     const rocksdb::Status status =
-        file_->Write(next_slot_ * kSlotDistanceBytes, encode(sequence, version_));
+        file_->Write(next_slot_ * kSlotDistanceBytes, encode_slot(sequence, format_version_));
     if (!status.ok()) return io_error("write", status);
     sequence_ = sequence;
     needs_sync_ = true;
     return {};
   }
   // Encodes one record of the file: magic, version, sequence number and checksum.
-  [[nodiscard]] static std::string encode(std::uint64_t sequence, std::uint32_t version = 1) {
+  [[nodiscard]] static std::string encode_slot(std::uint64_t sequence, std::uint32_t version = 1) {
     std::string bytes(kMagic);
     append_little_endian(bytes, version, 4);
     append_little_endian(bytes, sequence, 8);
@@ -385,9 +386,9 @@ class DurableMark {
   // `path` is never incomplete.
   [[nodiscard]] static rocksdb::Status create_file(rocksdb::Env& env, const std::string& path) {
     const std::string new_path = path + ".new";
-    std::string content = encode(0);
+    std::string content = encode_slot(0);
     content.resize(kSlotDistanceBytes);
-    content += encode(0);
+    content += encode_slot(0);
     rocksdb::Status status =
         rocksdb::WriteStringToFile(&env, content, new_path, /*should_sync=*/true);
     if (status.ok()) status = env.RenameFile(new_path, path);
@@ -395,17 +396,18 @@ class DurableMark {
     return status.ok() ? store_detail::sync_directory(env, parent) : status;
   }
   // Reads the file's two records, and takes the sequence number from the newest valid one.
-  [[nodiscard]] Result<void> load() {
+  [[nodiscard]] Result<void> load_newest_slot() {
     std::array<Slot, 2> slots;
     for (std::size_t number = 0; number < slots.size(); ++number) {
       Result<Slot> slot = read_slot(number);
       if (!slot) return slot.error();
       slots[number] = *slot;
-      if (slot->is_valid) version_ = std::max(version_, slot->version);
-      if (slot->is_valid && slot->version > kVersion) {
+      if (slot->is_valid) format_version_ = std::max(format_version_, slot->version);
+      if (slot->is_valid && slot->version > kNewestFormatVersion) {
         return Error{path_ + " has version " + std::to_string(slot->version) +
                      ", but this version of seshat supports only up to " +
-                     std::to_string(kVersion) + ": use the newer version that wrote it"};
+                     std::to_string(kNewestFormatVersion) +
+                     ": use the newer version that wrote it"};
       }
     }
     if (!slots[0].is_valid && !slots[1].is_valid) {
@@ -445,7 +447,7 @@ class DurableMark {
   // The RocksDB sequence number up to which all changes are durable.
   std::uint64_t sequence_ = 0;
   // The format version that is written to the file.
-  std::uint32_t version_ = 1;
+  std::uint32_t format_version_ = 1;
   // Which of the file's two records is written next. A power failure can damage only that record.
   std::size_t next_slot_ = 0;
   bool needs_sync_ = false;

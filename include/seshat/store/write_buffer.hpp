@@ -32,66 +32,67 @@
 namespace seshat {
 
 // The write-behind buffer: holds the changes that are applied but not yet in RocksDB.
-class StoreBuffer {
+class WriteBehindBuffer {
  public:
   // Looks up `key` among the buffered changes. Returns nullopt if there is no change for it; the
   // caller then reads the row cache or RocksDB. Any thread may call it.
   [[nodiscard]] std::optional<Lookup> get(std::string_view key, std::string& value) const {
     const std::lock_guard lock(mutex_);
-    return find(key, value);
+    return get_locked(key, value);
   }
   // The result of get_all() for one key. `lookup` is nullopt if the key is not in the buffer.
   struct LookupResult {
     std::optional<Lookup> lookup;
     std::string value;
   };
-  // Looks up all `keys` atomically. Returns false if write_count() is not `expected_write_count`.
+  // Looks up all `keys` atomically. Returns false if written_batch_count() is not `expected_write_count`.
   // The caller's RocksDB snapshot may then be too old, so the caller must retry with a new one.
   [[nodiscard]] bool get_all(std::span<const std::string_view> keys,
                              std::uint64_t expected_write_count,
                              std::vector<LookupResult>& found) const {
     found.resize(keys.size());
     const std::lock_guard lock(mutex_);
-    if (write_count_ != expected_write_count) return false;
-    for (std::size_t i = 0; i < keys.size(); ++i) found[i].lookup = find(keys[i], found[i].value);
+    if (written_batch_count_ != expected_write_count) return false;
+    for (std::size_t i = 0; i < keys.size(); ++i)
+      found[i].lookup = get_locked(keys[i], found[i].value);
     return true;
   }
   // Returns how many batches were written from the buffer to RocksDB.
-  [[nodiscard]] std::uint64_t write_count() const { return write_count_; }
+  [[nodiscard]] std::uint64_t written_batch_count() const { return written_batch_count_; }
   // Returns how many batches of applied changes were added to the buffer.
-  [[nodiscard]] std::uint64_t merge_count() const { return merge_count_; }
+  [[nodiscard]] std::uint64_t merged_batch_count() const { return merged_batch_count_; }
 
-  // The changes that freeze() has set aside to be written to RocksDB.
+  // The changes that freeze_active_rows() has set aside to be written to RocksDB.
   struct FrozenChanges {
-    const RowTable* rows;  // valid until release_frozen()
-    Index last;            // last log entry whose changes are in `rows`
+    const RowTable* rows;  // valid until release_frozen_rows()
+    Index last_index;      // last log entry whose changes are in `rows`
   };
 
   // Atomically moves `changes`, the effects of the log entries up to `last`, into the buffer.
   // `changes` is empty afterwards. Only the thread that applies entries may call it.
-  void merge(RowTable& changes, Index last) {
+  void merge_changes(RowTable& changes, Index last) {
     const std::lock_guard lock(mutex_);
-    ++merge_count_;
+    ++merged_batch_count_;
     last_applied_index_ = last;
     std::size_t size_bytes = active_bytes_;
     for (RowTable::Row& row : changes) {
       bool was_inserted = false;
-      const RowTable::Row& stored = active_rows_.replace(row, &was_inserted);
-      size_bytes += RowTable::rounded_size(stored.size_bytes()) +
+      const RowTable::Row& stored = active_rows_.swap_in_row(row, &was_inserted);
+      size_bytes += RowTable::rounded_allocation_size(stored.size_bytes()) +
                     (was_inserted ? RowTable::kRowOverheadBytes : 0);
-      // replace() has swapped the rows, so `row` now holds the replaced contents.
-      if (!was_inserted) size_bytes -= RowTable::rounded_size(row.size_bytes());
+      // swap_in_row() has swapped the rows, so `row` now holds the replaced contents.
+      if (!was_inserted) size_bytes -= RowTable::rounded_allocation_size(row.size_bytes());
     }
     active_bytes_ = size_bytes;
     changes.clear();
   }
   // Returns the approximate size of the changes not yet being written. Any thread may call it.
-  [[nodiscard]] std::size_t size_bytes() const { return active_bytes_; }
-  // Returns size_bytes() plus the size of the changes being written. Any thread may call it.
-  [[nodiscard]] std::size_t memory_bytes() const { return active_bytes_ + frozen_bytes_; }
+  [[nodiscard]] std::size_t active_bytes() const { return active_bytes_; }
+  // Returns active_bytes() plus the size of the changes being written. Any thread may call it.
+  [[nodiscard]] std::size_t total_memory_bytes() const { return active_bytes_ + frozen_bytes_; }
   // Sets the buffered changes aside to be written to RocksDB, and returns them. Returns nullopt if
   // there are none, or if the previous batch is still being written. Any thread may call it.
-  [[nodiscard]] std::optional<FrozenChanges> freeze() {
+  [[nodiscard]] std::optional<FrozenChanges> freeze_active_rows() {
     const std::lock_guard lock(mutex_);
     if (is_writing_frozen_rows_ || active_rows_.empty()) return std::nullopt;
     std::swap(active_rows_, frozen_rows_);
@@ -99,14 +100,14 @@ class StoreBuffer {
     is_writing_frozen_rows_ = true;
     return FrozenChanges{&frozen_rows_, last_applied_index_};
   }
-  // Drops the changes that freeze() returned. Call it, on any thread, once they are readable in
+  // Drops the changes that freeze_active_rows() returned. Call it, on any thread, once they are readable in
   // RocksDB. Their memory is reused for later changes, which saves an allocation for each key. The
   // memory is freed when the write rate drops.
-  void release_frozen() {
+  void release_frozen_rows() {
     RowTable done, spare;  // declared before the lock, so that they are freed after unlocking
     {
       const std::lock_guard lock(mutex_);
-      ++write_count_;
+      ++written_batch_count_;
       std::swap(done, frozen_rows_);
       frozen_bytes_ = 0;
       is_writing_frozen_rows_ = false;
@@ -119,7 +120,7 @@ class StoreBuffer {
 
  private:
   // Looks up `key` in the newest changes, then in those being written. The caller holds mutex_.
-  [[nodiscard]] std::optional<Lookup> find(std::string_view key, std::string& value) const {
+  [[nodiscard]] std::optional<Lookup> get_locked(std::string_view key, std::string& value) const {
     const std::uint64_t hash = RowTable::hash_of(key);
     std::optional<bool> found = active_rows_.get(hash, key, value);
     if (!found) found = frozen_rows_.get(hash, key, value);
@@ -137,8 +138,8 @@ class StoreBuffer {
   std::atomic<std::size_t> frozen_bytes_{0};
   // These counters are incremented under the lock, so a reader that sees changed rows also sees the
   // new count.
-  std::atomic<std::uint64_t> write_count_{0};
-  std::atomic<std::uint64_t> merge_count_{0};
+  std::atomic<std::uint64_t> written_batch_count_{0};
+  std::atomic<std::uint64_t> merged_batch_count_{0};
 };
 
 }  // namespace seshat

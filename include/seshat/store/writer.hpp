@@ -8,9 +8,9 @@
 // is always consistent. A separate thread writes it, in parallel with the log writes of the storage
 // thread.
 //
-// Threads: note_applied(): the thread that applies. start_due_writes(), finish(): the storage thread.
-//          write_out(), wait_for_room(): any other thread. cancel_waits(): any. start(), stop(): the owner.
-//          write_now(): after finish(), when nothing is applied any more. The callbacks run on any
+// Threads: on_entries_applied(): the thread that applies. start_due_writes(), wait_for_running_write(): the storage thread.
+//          write_changes_and_wait(), wait_for_buffer_space(): any other thread. cancel_waits(): any. start(), stop(): the owner.
+//          write_on_this_thread(): after wait_for_running_write(), when nothing is applied any more. The callbacks run on any
 //          of these threads.
 #ifndef SESHAT_STORE_WRITER_HPP
 #define SESHAT_STORE_WRITER_HPP
@@ -52,8 +52,8 @@ class StoreWriter {
     std::uint64_t interval_ms = 0;  // average time for which changes are buffered before a write
   };
   struct Callbacks {
-    std::function<void()> wake;  // makes the storage thread call start_due_writes()
-    // Called after a batch of `rows` rows was written and StoreGroup::written has advanced.
+    std::function<void()> wake_storage_thread;  // makes the storage thread call start_due_writes()
+    // Called after a batch of `rows` rows was written and StoreGroup::written_index has advanced.
     std::function<void(std::size_t rows)> on_written;
     std::function<void(const rocksdb::Status&)> on_failed;
   };
@@ -61,75 +61,78 @@ class StoreWriter {
   static constexpr std::chrono::hours kIdleWakeInterval{24};
   // Sets the size at which a group's buffered changes are written without waiting for the interval.
   // Any thread may call it.
-  void set_limit_bytes(std::size_t limit_bytes) { limit_bytes_ = limit_bytes; }
-  // Returns the value for set_limit_bytes() that keeps unwritten changes within `size_bytes` of
+  void set_write_threshold_bytes(std::size_t limit_bytes) { write_threshold_bytes_ = limit_bytes; }
+  // Returns the value for set_write_threshold_bytes() that keeps unwritten changes within `size_bytes` of
   // memory, including the batch that is being written.
-  [[nodiscard]] static constexpr std::size_t limit_for_memory(std::size_t size_bytes) {
-    // The changes can fill three places at once: both tables of the StoreBuffer, and a WriteBatch.
-    return size_bytes / (3 * kMaxFillFactor);
+  [[nodiscard]] static constexpr std::size_t write_threshold_for_memory(std::size_t size_bytes) {
+    // The changes can fill three places at once: both tables of the WriteBehindBuffer, and a WriteBatch.
+    return size_bytes / (3 * kMaxBufferGrowthFactor);
   }
 
   void start(Options options, Callbacks callbacks) {
     options_ = options;
     callbacks_ = std::move(callbacks);
-    pool_.start(1, "seshat-writer");
+    writer_thread_.start(1, "seshat-writer");
   }
   // Stops the writer thread after it has completed the writes that have started.
-  void stop() { pool_.stop(); }
+  void stop() { writer_thread_.stop(); }
 
   // Schedules a write of the changes of `group`. Call it after the group has applied entries.
-  void note_applied(StoreGroup& group) {
+  void on_entries_applied(StoreGroup& group) {
     if (group.oldest_unwritten_change_ns == 0) {
       group.oldest_unwritten_change_ns = now_ns();
       // Wake the storage thread, so that it computes when these changes must be written.
-      callbacks_.wake();
+      callbacks_.wake_storage_thread();
     }
-    if (group.data.now()->buffer().size_bytes() >= limit_bytes_) request_write(group);
+    if (group.data.current()->write_buffer().active_bytes() >= write_threshold_bytes_)
+      request_write(group);
   }
   // Requests that the applied changes of `group` are written now. Any thread may call it.
   void request_write(StoreGroup& group) {
-    if (!group.is_write_requested.exchange(true)) callbacks_.wake();
+    if (!group.is_write_requested.exchange(true)) callbacks_.wake_storage_thread();
   }
   // Returns whether `group` has so many unwritten changes that applying must wait. This happens if
   // the disk is slower than the clients.
-  [[nodiscard]] bool is_full(const StoreGroup& group) const {
-    return group.data.now()->buffer().size_bytes() >= kMaxFillFactor * limit_bytes_;
+  [[nodiscard]] bool is_buffer_full(const StoreGroup& group) const {
+    return group.data.current()->write_buffer().active_bytes() >=
+           kMaxBufferGrowthFactor * write_threshold_bytes_;
   }
-  // Waits until the write-behind buffer of `group` has room. It relies on note_applied() to have
+  // Waits until the write-behind buffer of `group` has room. It relies on on_entries_applied() to have
   // requested the write that empties the buffer. If large writes arrive faster than RocksDB flushes
   // them, it also waits for a flush.
-  void wait_for_room(StoreDatabase& database, StoreGroup& group) {
-    if (database.would_overfill_memtables(group.changed_bytes) && write_out(group)) {
-      database.flush_if_room({&group.data.now()->family()});
+  void wait_for_buffer_space(StoreDatabase& database, StoreGroup& group) {
+    if (database.would_overfill_memtables(group.changed_bytes) && write_changes_and_wait(group)) {
+      database.try_flush_memtables({&group.data.current()->column_family()});
     }
-    if (!is_full(group)) return;
+    if (!is_buffer_full(group)) return;
     std::unique_lock lock(mutex_);
-    state_changed_.wait(lock, [&] { return !is_full(group) || are_waits_cancelled_; });
+    state_changed_.wait(lock, [&] { return !is_buffer_full(group) || are_waits_cancelled_; });
   }
   // Starts writing the buffered changes that are due. Returns when to call this function again.
   [[nodiscard]] Clock::time_point start_due_writes(StoreDatabase& database, StoreGroups& groups);
   // Waits until no write of `group` is in progress.
-  void finish(const StoreGroup& group) {
+  void wait_for_running_write(const StoreGroup& group) {
     std::unique_lock lock(mutex_);
     state_changed_.wait(lock, [&] { return !group.is_writing_batch || are_waits_cancelled_; });
   }
   // Waits until everything that `group` has applied so far is in RocksDB. Returns false if
   // cancel_waits() ended the wait.
-  [[nodiscard]] bool write_out(StoreGroup& group);
+  [[nodiscard]] bool write_changes_and_wait(StoreGroup& group);
   // Waits until all applied changes of `group` are in RocksDB, and then calls `callback` while no
   // batch of `group` is being written. A RocksDB snapshot taken at any other time may contain part
   // of a batch (unordered_write). Returns false if cancel_waits() ended the wait.
-  [[nodiscard]] bool write_out(StoreGroup& group, const std::function<void()>& callback);
+  [[nodiscard]] bool write_changes_and_wait(StoreGroup& group,
+                                            const std::function<void()>& callback);
   // Waits up to 10 seconds until the rows of the group's deleted collections are removed. Call it
-  // after write_out().
-  void wait_for_sweep(const StoreGroup& group) {
+  // after write_changes_and_wait().
+  void wait_for_page_sweep(const StoreGroup& group) {
     std::unique_lock lock(mutex_);
     constexpr std::chrono::seconds kTimeout{10};  // sweeping may never end if clients keep deleting
     state_changed_.wait_for(lock, kTimeout,
-                            [&] { return !group.is_sweeping || are_waits_cancelled_; });
+                            [&] { return !group.is_sweeping_pages || are_waits_cancelled_; });
   }
   // Records that the state of `group` up to `index` is in RocksDB, as after installing a snapshot.
-  void set_written(StoreGroup& group, Index index);
+  void set_written_index(StoreGroup& group, Index index);
   // Wakes all threads that wait in this class. Call it when the store has failed or is stopping.
   void cancel_waits() {
     {
@@ -139,7 +142,7 @@ class StoreWriter {
     state_changed_.notify_all();
   }
   // Writes all applied changes of `group` to RocksDB on the calling thread.
-  [[nodiscard]] rocksdb::Status write_now(StoreDatabase& database, StoreGroup& group);
+  [[nodiscard]] rocksdb::Status write_on_this_thread(StoreDatabase& database, StoreGroup& group);
 
   // Returns the time left until buffered changes must be written; negative if they are overdue.
   // `waited` is their age, and `wall` is the wall-clock time. Each node writes once per `interval`,
@@ -156,8 +159,8 @@ class StoreWriter {
   }
 
  private:
-  // While the previous batch is written, the buffer may grow to kMaxFillFactor * limit_bytes.
-  static constexpr std::size_t kMaxFillFactor = 4;
+  // While the previous batch is written, the buffer may grow to kMaxBufferGrowthFactor * limit_bytes.
+  static constexpr std::size_t kMaxBufferGrowthFactor = 4;
   // An upper bound for the bytes that a WriteBatch adds to each row's key and value.
   static constexpr std::size_t kRowOverheadBytes = 16;
 
@@ -165,36 +168,36 @@ class StoreWriter {
     return std::chrono::nanoseconds(Clock::now().time_since_epoch()).count();
   }
   // Starts writing the group's buffered changes to RocksDB.
-  void begin(StoreDatabase& database, StoreGroup& group);
-  // Writes the `frozen` changes to RocksDB, and advances StoreGroup::written on success.
-  void write(StoreDatabase& database, StoreGroup& group,
-             const std::shared_ptr<const StoreGeneration>& generation,
-             const StoreBuffer::FrozenChanges& frozen);
+  void start_write(StoreDatabase& database, StoreGroup& group);
+  // Writes the `frozen` changes to RocksDB, and advances StoreGroup::written_index on success.
+  void write_batch_and_notify(StoreDatabase& database, StoreGroup& group,
+                              const std::shared_ptr<const DataGeneration>& generation,
+                              const WriteBehindBuffer::FrozenChanges& frozen);
   // Removes the rows (pages) of deleted collections in small batches on the writer thread.
-  void sweep(StoreDatabase& database, StoreGroup& group);
+  void schedule_page_sweep(StoreDatabase& database, StoreGroup& group);
   // Returns the first 8 bytes of `key` as a number that sorts like the key. These bytes include the
   // Redis key's slot and hash (kv/state_machine.hpp), so they nearly always decide the order.
-  [[nodiscard]] static std::uint64_t sort_prefix(std::string_view key) {
+  [[nodiscard]] static std::uint64_t sortable_key_prefix(std::string_view key) {
     if (key.size() >= 8) return read_big_endian(key.substr(0, 8));
     return key.empty() ? 0 : read_big_endian(key) << (64 - 8 * key.size());
   }
   // Writes `frozen` to RocksDB and then removes it from the buffer.
   [[nodiscard]] static rocksdb::Status write_frozen_changes(
-      StoreDatabase& database, const StoreGeneration& generation,
-      const StoreBuffer::FrozenChanges& frozen);
+      StoreDatabase& database, const DataGeneration& generation,
+      const WriteBehindBuffer::FrozenChanges& frozen);
 
   Options options_;
   // The buffer size at which a group's changes are written without further delay.
-  std::atomic<std::size_t> limit_bytes_{0};
+  std::atomic<std::size_t> write_threshold_bytes_{0};
   Callbacks callbacks_;
   std::mutex
-      mutex_;  // guards the members below, and `is_writing_batch` and `is_sweeping` of each group
+      mutex_;  // guards the members below, and `is_writing_batch` and `is_sweeping_pages` of each group
   std::condition_variable state_changed_;
   bool are_waits_cancelled_ = false;
-  // The number of write_out() calls that are waiting to run their callback. No write batch starts
+  // The number of write_changes_and_wait() calls that are waiting to run their callback. No write batch starts
   // until this number is 0.
   std::size_t waiting_callback_count_ = 0;
-  WorkPool pool_;
+  ThreadPool writer_thread_;
 };
 
 // =================================================================================================
@@ -221,16 +224,16 @@ inline StoreWriter::Clock::time_point StoreWriter::start_due_writes(StoreDatabas
     if (now < due) {
       next = std::min(next, due);
     } else {
-      begin(database, group);
+      start_write(database, group);
     }
   }
   return next;
 }
 
 // Hands the buffered changes of `group` to the writer thread. Does nothing while the previous batch
-// is being written or a callback of write_out() is waiting; the storage thread calls
+// is being written or a callback of write_changes_and_wait() is waiting; the storage thread calls
 // start_due_writes() again afterwards.
-inline void StoreWriter::begin(StoreDatabase& database, StoreGroup& group) {
+inline void StoreWriter::start_write(StoreDatabase& database, StoreGroup& group) {
   {
     const std::lock_guard lock(mutex_);
     if (group.is_writing_batch || waiting_callback_count_ > 0) return;
@@ -238,29 +241,32 @@ inline void StoreWriter::begin(StoreDatabase& database, StoreGroup& group) {
   }
   group.oldest_unwritten_change_ns = 0;
   group.is_write_requested = false;
-  const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-  const auto frozen = generation->buffer().freeze();
+  const std::shared_ptr<const DataGeneration> generation = group.data.current();
+  const auto frozen = generation->write_buffer().freeze_active_rows();
   {
     const std::lock_guard lock(mutex_);
     group.is_writing_batch = frozen.has_value();  // an earlier batch may have emptied the buffer
   }
   state_changed_.notify_all();
   if (!frozen) return;
-  pool_.post([this, &database, &group, generation, frozen] {
-    write(database, group, generation, *frozen);
+  writer_thread_.post([this, &database, &group, generation, frozen] {
+    write_batch_and_notify(database, group, generation, *frozen);
   });
 }
 
-inline void StoreWriter::write(StoreDatabase& database, StoreGroup& group,
-                               const std::shared_ptr<const StoreGeneration>& generation,
-                               const StoreBuffer::FrozenChanges& frozen) {
+inline void StoreWriter::write_batch_and_notify(
+    StoreDatabase& database, StoreGroup& group,
+    const std::shared_ptr<const DataGeneration>& generation,
+    const WriteBehindBuffer::FrozenChanges& frozen) {
   // Use `frozen.rows` before write_frozen_changes(), which hands their memory back to the buffer.
   const std::size_t rows_count = frozen.rows->size();
-  if (group.id != kSystemGroup) group.sweeper.note_garbage_rows(*generation, *frozen.rows);
+  if (group.id != kSystemGroup)
+    group.page_sweeper.track_deletion_markers(*generation, *frozen.rows);
   const rocksdb::Status status = write_frozen_changes(database, *generation, frozen);
-  if (status.ok() && group.sweeper.has_work() && !group.is_sweeping) sweep(database, group);
+  if (status.ok() && group.page_sweeper.has_work() && !group.is_sweeping_pages)
+    schedule_page_sweep(database, group);
   if (status.ok()) {
-    group.written = frozen.last.value;
+    group.written_index = frozen.last_index.value;
   } else {
     callbacks_.on_failed(status);
   }
@@ -272,28 +278,29 @@ inline void StoreWriter::write(StoreDatabase& database, StoreGroup& group,
   if (status.ok()) callbacks_.on_written(rows_count);
 }
 
-inline void StoreWriter::sweep(StoreDatabase& database, StoreGroup& group) {
+inline void StoreWriter::schedule_page_sweep(StoreDatabase& database, StoreGroup& group) {
   const std::lock_guard lock(mutex_);
-  group.is_sweeping = group.sweeper.has_work() && !are_waits_cancelled_;
-  if (!group.is_sweeping) return state_changed_.notify_all();
-  pool_.post([this, &database, &group] {
-    const rocksdb::Status status = group.sweeper.sweep(database, *group.data.now());
+  group.is_sweeping_pages = group.page_sweeper.has_work() && !are_waits_cancelled_;
+  if (!group.is_sweeping_pages) return state_changed_.notify_all();
+  writer_thread_.post([this, &database, &group] {
+    const rocksdb::Status status =
+        group.page_sweeper.sweep_one_batch(database, *group.data.current());
     if (!status.ok()) return callbacks_.on_failed(status);
-    sweep(database, group);
+    schedule_page_sweep(database, group);
   });
 }
 
 // Writes `frozen` to RocksDB in one batch. The rows are sorted by key, which is faster because
 // RocksDB then inserts each key next to the previous one.
-inline rocksdb::Status StoreWriter::write_frozen_changes(StoreDatabase& database,
-                                                         const StoreGeneration& generation,
-                                                         const StoreBuffer::FrozenChanges& frozen) {
+inline rocksdb::Status StoreWriter::write_frozen_changes(
+    StoreDatabase& database, const DataGeneration& generation,
+    const WriteBehindBuffer::FrozenChanges& frozen) {
   const RowTable& rows = *frozen.rows;
   std::vector<std::pair<std::uint64_t, const RowTable::Row*>> sorted;
   sorted.reserve(rows.size());
   std::size_t size_bytes = 0;
   for (const RowTable::Row& row : rows) {
-    sorted.emplace_back(sort_prefix(row.key()), &row);
+    sorted.emplace_back(sortable_key_prefix(row.key()), &row);
     size_bytes += row.size_bytes() + kRowOverheadBytes;
   }
   std::sort(sorted.begin(), sorted.end(), [](const auto& left, const auto& right) {
@@ -303,32 +310,34 @@ inline rocksdb::Status StoreWriter::write_frozen_changes(StoreDatabase& database
   rocksdb::WriteBatch batch(size_bytes);
   rocksdb::Status status;
   for (const auto& [prefix, row] : sorted) {
-    const rocksdb::Slice key = StoreMap::slice(row->key());
-    status = row->erased() ? batch.Delete(&generation.family(), key)
-                           : batch.Put(&generation.family(), key, StoreMap::slice(row->value()));
+    const rocksdb::Slice key = ColumnFamilyMap::to_slice(row->key());
+    status = row->is_tombstone() ? batch.Delete(&generation.column_family(), key)
+                                 : batch.Put(&generation.column_family(), key,
+                                             ColumnFamilyMap::to_slice(row->value()));
     if (!status.ok()) return status;
   }
   rocksdb::WriteOptions options;
   options.memtable_insert_hint_per_batch = true;
   status = database.write(options, batch);
   if (!status.ok()) return status;
-  generation.cache().on_rows_written(rows);  // until here, the write buffer hides stale rows
-  generation.buffer().release_frozen();
+  generation.row_cache().on_rows_written(rows);  // until here, the write buffer hides stale rows
+  generation.write_buffer().release_frozen_rows();
   return status;
 }
 
-inline bool StoreWriter::write_out(StoreGroup& group) {
-  const std::uint64_t target = group.applied;
-  if (group.written >= target) return true;
+inline bool StoreWriter::write_changes_and_wait(StoreGroup& group) {
+  const std::uint64_t target = group.applied_index;
+  if (group.written_index >= target) return true;
   group.is_write_requested = true;
-  callbacks_.wake();
+  callbacks_.wake_storage_thread();
   std::unique_lock lock(mutex_);
-  state_changed_.wait(lock, [&] { return group.written >= target || are_waits_cancelled_; });
-  return group.written >= target;
+  state_changed_.wait(lock, [&] { return group.written_index >= target || are_waits_cancelled_; });
+  return group.written_index >= target;
 }
 
-inline bool StoreWriter::write_out(StoreGroup& group, const std::function<void()>& callback) {
-  if (!write_out(group)) return false;
+inline bool StoreWriter::write_changes_and_wait(StoreGroup& group,
+                                                const std::function<void()>& callback) {
+  if (!write_changes_and_wait(group)) return false;
   bool has_called = false;
   {
     std::unique_lock lock(mutex_);
@@ -338,25 +347,26 @@ inline bool StoreWriter::write_out(StoreGroup& group, const std::function<void()
     has_called = !are_waits_cancelled_;
     if (has_called) callback();
   }
-  callbacks_.wake();
+  callbacks_.wake_storage_thread();
   return has_called;
 }
 
-inline void StoreWriter::set_written(StoreGroup& group, Index index) {
+inline void StoreWriter::set_written_index(StoreGroup& group, Index index) {
   {
     const std::lock_guard lock(mutex_);
     group.oldest_unwritten_change_ns = 0;
-    group.written = index.value;
+    group.written_index = index.value;
   }
   state_changed_.notify_all();
 }
 
-inline rocksdb::Status StoreWriter::write_now(StoreDatabase& database, StoreGroup& group) {
-  const std::shared_ptr<const StoreGeneration> generation = group.data.now();
-  const auto frozen = generation->buffer().freeze();
+inline rocksdb::Status StoreWriter::write_on_this_thread(StoreDatabase& database,
+                                                         StoreGroup& group) {
+  const std::shared_ptr<const DataGeneration> generation = group.data.current();
+  const auto frozen = generation->write_buffer().freeze_active_rows();
   if (!frozen) return {};
   rocksdb::Status status = write_frozen_changes(database, *generation, *frozen);
-  if (status.ok()) set_written(group, frozen->last);
+  if (status.ok()) set_written_index(group, frozen->last_index);
   return status;
 }
 

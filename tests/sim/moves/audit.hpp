@@ -19,12 +19,12 @@ inline Ownership ownership_of(const Records& records) {
 
 // In a form that does not depend on the shard.
 inline std::string contents_of(const StoredValue& value, const Records& records) {
-  std::string text = std::to_string(due_ms(value)) + " ";
+  std::string text = std::to_string(expiry_index_time_ms(value)) + " ";
   if (value.type == ValueType::kString) return text.append(value.data);
   const RecordMap rows(records);
   if (value.type == ValueType::kPagedString)
     return text + collections::String(rows, value.data, true).read_prefix(UINT64_MAX);
-  const auto add = [&](std::string_view data, collections::Order order) {
+  const auto add = [&](std::string_view data, collections::ElementOrder order) {
     collections::Collection collection(rows, data, order);
     (void)collection.visit(0, collection.size(), collections::Direction::kForward,
                            [&](const collections::Element& element) {
@@ -33,8 +33,9 @@ inline std::string contents_of(const StoredValue& value, const Records& records)
                            });
     must(!collection.failed(), "move", "a page is missing");
   };
-  add(value.data, collections::order_of(value.type));
-  if (has_field_times(value)) add(field_times(value).sorted_set, collections::Order::kScore);
+  add(value.data, collections::element_order_of(value.type));
+  if (has_field_expiry_times(value))
+    add(field_expiry_times(value).sorted_set, collections::ElementOrder::kScore);
   return text;
 }
 
@@ -42,10 +43,10 @@ inline std::map<std::string, std::string> contents_of(const KeySet& keys, const 
   const MovedDatabases databases = databases_of(keys, state_of(kFirstDataGroup, records));
   std::map<std::string, std::string> contents;
   for (const auto& [row, bytes] : records) {
-    const std::optional<ValueKeyParts> place = parse_value_key(row);
-    if (!place || !databases.contains(place->number)) continue;
-    const KeyUnit unit = unit_of(databases.at(place->number), slot_of(place->key));
-    if (keys.has(unit))
+    const std::optional<ValueRowKeyParts> place = parse_value_row_key(row);
+    if (!place || !databases.contains(place->database_number)) continue;
+    const KeyUnit unit = key_unit_of(databases.at(place->database_number), slot_of(place->key));
+    if (keys.contains(unit))
       contents[std::to_string(unit) + " " + std::string(place->key)] =
           contents_of(*codec::decode_stored_value(bytes), records);
   }
@@ -55,8 +56,8 @@ inline std::map<std::string, std::string> contents_of(const KeySet& keys, const 
 // `closed_at_ms`: the time of the source when it closed the keys.
 inline void audit_move(const KeySet& keys, const Records& source, const Records& target,
                        std::uint64_t closed_at_ms) {
-  GuardWriter guard;
-  must(guard.restore(RecordMap(source)) && guard->ownership->is_closed, "move",
+  AccessStateWriter guard;
+  must(guard.load_from_rows(RecordMap(source)) && guard->ownership->is_closed, "move",
        "the source still serves the keys");
   must(!guard->is_locked(read_write_set_of(keys)), "move", "a key is locked");
   must(state_of(kFirstDataGroup, target).time_ms >= closed_at_ms, "move",

@@ -28,7 +28,8 @@ class Mover {
     return std::ranges::all_of(cluster_.groups(), [this](GroupId group) {
       const Process* leader = cluster_.leading(group);
       if (leader == nullptr || group == kSystemGroup) return leader != nullptr;
-      const Guard& guard = *leader->node().parts().groups[group].guard().current();
+      const ShardAccessState& guard =
+          *leader->node().components().groups[group].access_state().current();
       return guard.prepared.empty() && guard.committed.empty();
     });
   }
@@ -69,18 +70,18 @@ class Mover {
     Process* process = any_process();
     if (process == nullptr) return;
     process->with_store([this, dice = random_.next()](ReplicatedStore& store) {
-      if (!store.routing().is_known()) return;
+      if (!store.routing().has_shard_map()) return;
       const GroupId shard = store.routing().shards()[dice % store.routing().shards().size()];
       dice % 7 == 0 ? send_late_piece(store, shard) : lose_patience(store, shard);
     });
   }
 
   void send_late_piece(ReplicatedStore& store, GroupId shard) {
-    const std::uint64_t last = store.guard(shard).current()->ownership->move;
+    const std::uint64_t last = store.access_state(shard).current()->ownership->move;
     if (last == 0) return;
     MoveStep step{.kind = MoveStep::Kind::kRows, .move = last - 1};
     MovedRow row;
-    value_key(0, slot_of(kCounter), kCounter, row.key);
+    build_value_row_key(0, slot_of(kCounter), kCounter, row.key);
     row.append_to(step.rows);
     (void)store.propose(shard,
                         {OperationType::kMoveStep, 0, {protobuf::encode<proto::MoveStep>(step)}},
@@ -88,8 +89,8 @@ class Mover {
   }
 
   void lose_patience(ReplicatedStore& store, GroupId shard) {
-    const Guard::Transactions prepared = store.guard(shard).current()->prepared;
-    if (prepared.empty() || store.routing().find(prepared[0]->step.home) == nullptr) return;
+    const ShardAccessState::Transactions prepared = store.access_state(shard).current()->prepared;
+    if (prepared.empty() || store.routing().find_group(prepared[0]->step.home) == nullptr) return;
     const auto take = [this, &store](GroupId in, const CommitStep& step,
                                      CallbackWaiters::Callback done) {
       (void)store.propose(
@@ -111,7 +112,7 @@ class Mover {
     if (process == nullptr) return;
     process->with_store(
         [this, batch = batch_, is_heard = random_.chance(300)](ReplicatedStore& store) {
-          if (!store.routing().is_known()) return;
+          if (!store.routing().has_shard_map()) return;
           const std::string number = std::to_string(batch);
           const Operation operation{.type = OperationType::kOutbox,
                                     .arguments = {"sql", number, "1", "0", "2", "INCR", kCounter},

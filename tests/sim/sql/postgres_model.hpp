@@ -50,11 +50,11 @@ class PostgresModel final : public sql::Postgres {
   // `find_primary`: the server that a tunnel would reach now; null: none.
   // `log`: as this node has applied it.
   PostgresModel(World& world, std::function<PostgresModel*()> find_primary,
-                std::function<sql::WalLog()> log)
+                std::function<sql::WalMetadata()> log)
       : world_(world), find_primary_(std::move(find_primary)), log_(std::move(log)) {}
 
   // ---- for the simulation
-  [[nodiscard]] Activity activity() const { return activity_; }
+  [[nodiscard]] LifecycleState activity() const { return activity_; }
   [[nodiscard]] const std::string& tables() const { return files_.tables; }
   // Of a primary: what its clients see.
   [[nodiscard]] std::string_view visible() const {
@@ -69,11 +69,11 @@ class PostgresModel final : public sql::Postgres {
     return wal().size();
   }
   // Whether these files, with the pieces that `log` keeps, give the whole database.
-  [[nodiscard]] bool can_rebuild(const sql::WalLog& log) const {
-    sql::Copy copy = copy_;
-    if (copy.kind == sql::Copy::Kind::kPrimary && files_.is_replica)
-      copy.kind = sql::Copy::Kind::kReplica;
-    const sql::CopyRole standing = role_of(copy, log);
+  [[nodiscard]] bool can_rebuild(const sql::WalMetadata& log) const {
+    sql::LocalCopyMetadata copy = copy_;
+    if (copy.kind == sql::LocalCopyMetadata::Kind::kPrimary && files_.is_replica)
+      copy.kind = sql::LocalCopyMetadata::Kind::kReplica;
+    const sql::CopyRole standing = eligible_role(copy, log);
     return !files_.tables.empty() &&
            (standing == sql::CopyRole::kReplica || standing == sql::CopyRole::kPrimary);
   }
@@ -86,92 +86,94 @@ class PostgresModel final : public sql::Postgres {
   }
   void crash() {
     cause_ = world_.one_in(2) ? FailureCause::kBackend : FailureCause::kOther;
-    if (activity_ != Activity::kStopped && activity_ != Activity::kStopping) fail("it has crashed");
+    if (activity_ != LifecycleState::kStopped && activity_ != LifecycleState::kStopping)
+      fail("it has crashed");
   }
   void end_with_node(bool loses_power) {
-    stop();
-    activity_ = Activity::kStopped;
+    stop_immediately();
+    activity_ = LifecycleState::kStopped;
     status_ = {};
     if (loses_power) files_.wal = synced_wal_;
   }
   void tick();
 
   // ---- sql::Postgres
-  Result<sql::Database> check(const sql::Database& /*database*/) override {
-    return sql::Database{};
+  Result<sql::DatabaseIdentity> check_compatibility(
+      const sql::DatabaseIdentity& /*database*/) override {
+    return sql::DatabaseIdentity{};
   }
   Status poll() override {
-    return activity_ == Activity::kStopped ? std::exchange(status_, {}) : Status{activity_};
+    return activity_ == LifecycleState::kStopped ? std::exchange(status_, {}) : Status{activity_};
   }
-  FailureCause cause() override { return cause_; }
+  FailureCause failure_cause() override { return cause_; }
   bool is_disk_low() override { return false; }
-  sql::Copy load() override { return copy_; }
-  Result<void> save(const sql::Copy& copy) override {
+  sql::LocalCopyMetadata load_copy_metadata() override { return copy_; }
+  Result<void> save_copy_metadata(const sql::LocalCopyMetadata& copy) override {
     synced_wal_ = files_.wal;
     copy_ = copy;
     return {};
   }
-  Result<void> write(const sql::Piece& piece) override {
+  Result<void> write_wal(const sql::WalPiece& piece) override {
     if (piece.beginning && piece.beginning->parent != 0 && !files_.forks.contains(piece.timeline)) {
       files_.forks[piece.timeline] = {piece.beginning->parent, piece.offset};
       files_.wal[piece.timeline] = files_.wal[piece.beginning->parent].substr(0, piece.offset);
       synced_wal_[piece.timeline] = files_.wal[piece.timeline];
     }
     std::string& file = files_.wal[piece.timeline];
-    file.resize(std::max<std::size_t>(file.size(), piece.end()));
+    file.resize(std::max<std::size_t>(file.size(), piece.end_lsn()));
     file.replace(piece.offset, piece.bytes.size(), piece.bytes);
     return {};
   }
   bool is_still_replica() override { return files_.is_replica; }
-  void make_copy(const CopyPlan& plan) override {
+  void begin_database_copy(const CopyPlan& plan) override {
     plan_ = plan;
     source_ = nullptr;
     if (plan.may_delete_old && world_.one_in(4)) files_ = {};
-    begin(Activity::kCopying, 1200);
+    begin(LifecycleState::kCopying, 1200);
   }
-  Result<void> install_copy(const sql::Copy& copy) override {
+  Result<void> install_copy(const sql::LocalCopyMetadata& copy) override {
     files_ = next_;
-    return save(copy);
+    return save_copy_metadata(copy);
   }
-  void demote(const sql::WalLog& log) override { files_.is_replica = log.end >= wal().size(); }
-  void end_queries() override {}
-  bool checkpoint() override { return world_.one_in(10); }
-  void shut_down() override {
+  void demote(const sql::WalMetadata& log) override { files_.is_replica = log.end >= wal().size(); }
+  void terminate_sessions() override {}
+  bool start_or_poll_checkpoint() override { return world_.one_in(10); }
+  void shut_down_cleanly() override {
     append('x');
-    begin(Activity::kShuttingDown, 50);
+    begin(LifecycleState::kShuttingDown, 50);
   }
-  void start(sql::Copy::Kind as) override {
-    if ((as == sql::Copy::Kind::kReplica) != files_.is_replica) {
+  void start(sql::LocalCopyMetadata::Kind as) override {
+    if ((as == sql::LocalCopyMetadata::Kind::kReplica) != files_.is_replica) {
       throw Violation("a server was started in another role than its files have");
     }
-    begin(Activity::kStarting, 100);
+    begin(LifecycleState::kStarting, 100);
   }
-  Result<Replay> replay(const sql::WalLog& log) override {
+  Result<ReplayProgress> replay_progress(const sql::WalMetadata& log) override {
     const Lsn position = files_.tables.size();
-    return Replay{position, true, position + kRecordBytes > log.end};
+    return ReplayProgress{position, true, position + kRecordBytes > log.end};
   }
   void promote() override {
-    begin(Activity::kStarting, 100);
+    begin(LifecycleState::kStarting, 100);
     is_promoting_ = true;
   }
-  Result<PrimaryWalState> origin() override {
+  Result<PrimaryWalState> primary_wal_state() override {
     const auto [parent, fork] = files_.forks.rbegin()->second;
     return PrimaryWalState{timeline(), parent, fork, {}, 0, wal().size()};
   }
-  void stream(std::shared_ptr<sql::WalFeed> feed) override {
+  void stream_wal(std::shared_ptr<sql::WalFeed> feed) override {
     feed_ = std::move(feed);
-    sent_to_ = feed_->first().offset;
+    sent_to_ = feed_->first_piece().offset;
     feed_->set_acknowledge_callback([this](Lsn safe) {
       acknowledged_ = safe;
       visible_to_ = std::max(visible_to_, safe);
     });
   }
   void set_read_only(bool /*is_read_only*/) override {}
-  void stop() override {
-    if (feed_) feed_->break_off();
+  void stop_immediately() override {
+    if (feed_) feed_->mark_broken();
     feed_.reset();
     is_promoting_ = false;
-    begin(Activity::kStopping, 30);
+    begin(LifecycleState::kStopping, 30);
   }
 
  private:
@@ -184,13 +186,13 @@ class PostgresModel final : public sql::Postgres {
 
   [[nodiscard]] std::uint32_t timeline() const { return files_.forks.rbegin()->first; }
   [[nodiscard]] std::string& wal() { return files_.wal[timeline()]; }
-  void begin(Activity activity, std::uint64_t longest_ms) {
+  void begin(LifecycleState activity, std::uint64_t longest_ms) {
     activity_ = activity;
     due_ms_ = world_.now_ms + world_.below(longest_ms);
     ++runs_;
   }
   void fail(std::string why) {
-    stop();
+    stop_immediately();
     status_.failure = Error{std::move(why)};
   }
   // The records that can be replayed.
@@ -209,13 +211,13 @@ class PostgresModel final : public sql::Postgres {
 
   World& world_;
   const std::function<PostgresModel*()> find_primary_;
-  const std::function<sql::WalLog()> log_;
+  const std::function<sql::WalMetadata()> log_;
   Files files_;
   Files next_;  // the copy that is being made
   std::map<std::uint32_t, std::string> synced_wal_;
-  sql::Copy copy_;
+  sql::LocalCopyMetadata copy_;
 
-  Activity activity_ = Activity::kStopped;
+  LifecycleState activity_ = LifecycleState::kStopped;
   Status status_;
   std::uint64_t due_ms_ = 0;
   std::uint64_t runs_ = 0;  // changes with the activity
@@ -235,38 +237,40 @@ class PostgresModel final : public sql::Postgres {
 
 inline void PostgresModel::tick() {
   const bool is_due = world_.now_ms >= due_ms_;
-  if (activity_ == Activity::kStopping && is_due) activity_ = Activity::kStopped;
-  if (activity_ == Activity::kStarting && is_due) return finish_start();
-  if (activity_ == Activity::kCopying && is_due) return finish_copy();
-  if (activity_ == Activity::kReplica && world_.one_in(8)) {
+  if (activity_ == LifecycleState::kStopping && is_due) activity_ = LifecycleState::kStopped;
+  if (activity_ == LifecycleState::kStarting && is_due) return finish_start();
+  if (activity_ == LifecycleState::kCopying && is_due) return finish_copy();
+  if (activity_ == LifecycleState::kReplica && world_.one_in(8)) {
     const std::string_view replayed =
         valid_wal().substr(0, files_.tables.size() + kRecordBytes * world_.below(40));
     if (replayed.size() > files_.tables.size()) files_.tables = replayed;
   }
-  const bool is_shutting_down = activity_ == Activity::kShuttingDown;
-  if (is_shutting_down && is_due && visible_to_ == wal().size()) activity_ = Activity::kStopped;
-  if ((activity_ != Activity::kPrimary && !is_shutting_down) || !feed_ ||
-      sent_to_ >= wal().size() || !feed_->await_room({}))
+  const bool is_shutting_down = activity_ == LifecycleState::kShuttingDown;
+  if (is_shutting_down && is_due && visible_to_ == wal().size())
+    activity_ = LifecycleState::kStopped;
+  if ((activity_ != LifecycleState::kPrimary && !is_shutting_down) || !feed_ ||
+      sent_to_ >= wal().size() || !feed_->wait_for_capacity({}))
     return;
   // Only the first piece of a timeline is sure to end with a record.
-  const bool is_first = feed_->first().beginning.has_value();
+  const bool is_first = feed_->first_piece().beginning.has_value();
   const std::string piece =
       wal().substr(sent_to_, is_first ? std::string::npos : 1 + world_.below(3 * kRecordBytes));
   sent_to_ += piece.size();
-  feed_->add(piece);
+  feed_->propose_wal(piece);
 }
 
 // A promoted server replays no more. A primary that restarts shows all that it has.
 inline void PostgresModel::finish_start() {
   if (valid_wal().size() < files_.tables.size()) return;  // it waits for WAL
-  activity_ = files_.is_replica && !is_promoting_ ? Activity::kReplica : Activity::kPrimary;
+  activity_ =
+      files_.is_replica && !is_promoting_ ? LifecycleState::kReplica : LifecycleState::kPrimary;
   if (std::exchange(is_promoting_, false)) {
     const std::uint32_t parent = timeline();
     files_.forks[parent + 1] = {parent, files_.tables.size()};
     wal() = files_.tables;
     files_.is_replica = false;
   }
-  if (activity_ != Activity::kPrimary) return;
+  if (activity_ != LifecycleState::kPrimary) return;
   files_.tables = valid_wal();
   visible_to_ = append('s');
 }
@@ -288,13 +292,13 @@ inline void PostgresModel::finish_copy() {
     source_commit_ = plan_.from_replica ? 0 : source_->append('m');
     return;
   } else if (source_->runs_ != source_runs_ || find_primary_() != source_ ||
-             log_().current() != plan_.timeline) {
+             log_().current_timeline() != plan_.timeline) {
     return fail("the primary is gone");
   } else if (log_().end < source_commit_) {
     return;
   }
   status_.copied_to_lsn = next_.wal[next_.forks.rbegin()->first].size();
-  activity_ = Activity::kStopped;
+  activity_ = LifecycleState::kStopped;
 }
 
 // As pg_rewind, this believes that timelines with the same number and fork are the same.

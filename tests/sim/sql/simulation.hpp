@@ -44,7 +44,7 @@ class Rows final : public Batch {
     rows_[std::string(key)] = value;
   }
   void erase(std::string_view key) override { rows_.erase(std::string(key)); }
-  void undo() override {}
+  void roll_back() override {}
 
  private:
   std::map<std::string, std::string, std::less<>> rows_;
@@ -72,7 +72,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
     config.id = id;
     config.seed = world.random();
     group.start({GroupId{2}, config, disk, 5000, {*this, *this, *this, *this, *this, *this}});
-    if (id == NodeId{1}) group.replica().found_alone();
+    if (id == NodeId{1}) group.replica().bootstrap_as_sole_voter();
   }
 
   void run_loop() {
@@ -81,9 +81,9 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
     if (world_.one_in(2) && !is_disk_stalled) sync();
     if (!to_apply_.empty() && world_.now_ms >= applies_from_ms && world_.one_in(2)) {
       const std::vector<raft::Entry> entries = std::exchange(to_apply_, {});
-      const auto outcomes = group.machine().apply(rows_, entries);
+      const auto outcomes = group.state_machine().apply(rows_, entries);
       if (!outcomes) throw Violation(outcomes.error().text);
-      group.machine().committed();
+      group.state_machine().on_batch_visible();
       replica.on_applied(entries.back().index, *outcomes);
     }
     if (world_.now_ms >= tick_at_ms_) {
@@ -92,30 +92,30 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
       group.tick();
       // As the watchdog of sql/server/service.hpp.
       if (world_.now_ms > stepped_at_ms_ + 5'000) group.probe_disk();
-      group.observe({members_, {}, {}}, ClusterMembership{}, false);
+      group.update_cluster_view({members_, {}, {}}, ClusterMembership{}, false);
       const bool is_recorded = replica.raft().configuration_index() != Index{};
       if (replica.raft().is_leader())
         (void)replica.change_members(is_recorded ? members_ : std::vector{id_}, {});
     }
-    group.end_iteration(false);
+    group.end_loop_iteration(false);
   }
   void run_keeper() {
     keeper.step(world_.now_ms);
     stepped_at_ms_ = world_.now_ms;
-    const sql::Report before = std::exchange(report, keeper.report());
+    const sql::Report before = std::exchange(report, keeper.own_report());
     if (report.state == before.state && report.replica_in == before.replica_in &&
         !world_.one_in(20))
       return;
     for (const NodeId to : members_) {
       if (to == id_) continue;
       send_(to, [from = id_, sent = report](Process& other) {
-        other.keeper.reports().record_report(from, sent, other.now_ms());
+        other.keeper.node_reports().record_report(from, sent, other.now_ms());
       });
     }
   }
 
   SqlGroup group;
-  sql::Keeper keeper;
+  sql::PostgresSupervisor keeper;
   sql::Report report;  // after the last step
   std::uint64_t applies_from_ms = 0;
   bool is_disk_stalled = false;
@@ -134,7 +134,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
     to_apply_ = std::move(entries);
   }
   void send_snapshot(GroupId, NodeId) override { throw Violation("the log was never compacted"); }
-  void leadership_changed(GroupId) override {}
+  void on_leadership_changed(GroupId) override {}
 
   void sync() {
     for (const raft::Write& write : std::exchange(writes_, {})) {
@@ -182,7 +182,7 @@ class Simulation {
       for (Node& each : nodes_) {  // promotions are short, and much can go wrong in them
         const bool is_starting =
             each.process && each.process->report.state == sql::State::kStarting;
-        if (is_starting && each.process->keeper.view().leads && world_.one_in(60))
+        if (is_starting && each.process->keeper.view().is_ready_leader && world_.one_in(60))
           cause_fault(each);
       }
       step(true);
@@ -237,13 +237,14 @@ class Simulation {
   }
   static bool is_primary(const Node& each) {
     return each.process && each.process->report.primary_in != Term{} &&
-           each.postgres.activity() == sql::Postgres::Activity::kPrimary;
+           each.postgres.activity() == sql::Postgres::LifecycleState::kPrimary;
   }
   PostgresModel* primary_for(Node& asking) {
     const NodeId leader = asking.process->keeper.view().leader;
     if (leader == NodeId{} || !node(leader).process) return nullptr;
-    const bool is_source = node(leader).process->report.source_in != Term{} &&
-                           node(leader).postgres.activity() == sql::Postgres::Activity::kReplica;
+    const bool is_source =
+        node(leader).process->report.source_in != Term{} &&
+        node(leader).postgres.activity() == sql::Postgres::LifecycleState::kReplica;
     const bool is_there =
         (is_source || is_primary(node(leader))) && are_connected(asking, node(leader));
     return is_there ? &node(leader).postgres : nullptr;
@@ -324,8 +325,8 @@ class Simulation {
       each.process->run_loop();
       if (world_.now_ms >= each.keeper_paused_until_ms) each.process->run_keeper();
       check_copies(each);
-      counts_.timelines = std::max<std::uint64_t>(counts_.timelines,
-                                                  each.process->keeper.view().log.current().number);
+      counts_.timelines = std::max<std::uint64_t>(
+          counts_.timelines, each.process->keeper.view().log.current_timeline().number);
     }
     while (!to_shard_.empty() && to_shard_.begin()->first <= world_.now_ms) {
       to_shard_.extract(to_shard_.begin()).mapped()();
@@ -388,7 +389,7 @@ class Simulation {
 
   // ---- A majority has a copy
   void check_copies(Node& stepped) {
-    const sql::WalLog log = stepped.process->group.view().log;
+    const sql::WalMetadata log = stepped.process->group.view().log;
     if (std::tie(log.next, log.first, log.is_established) >
         std::tie(log_.next, log_.first, log_.is_established))
       log_ = log;
@@ -402,7 +403,8 @@ class Simulation {
     };
     if (!is_majority([](const Node&) { return true; })) throw Violation("no majority has a copy");
     // A paused node may hear late of what was true before the next primary began.
-    if (end == 0 || log.current() != log_.current() || !log.has(stepped.postgres.load().timeline))
+    if (end == 0 || log.current_timeline() != log_.current_timeline() ||
+        !log.has_timeline(stepped.postgres.load_copy_metadata().timeline))
       return;
     if (!is_majority(
             [&](const Node& each) { return &each == &stepped || has_logged(each, end); })) {
@@ -412,8 +414,8 @@ class Simulation {
   static bool has_logged(const Node& each, Lsn end) {
     for (auto at = each.disk.entries.rbegin(); at != each.disk.entries.rend(); ++at) {
       if (at->type != raft::EntryType::kNormal) continue;
-      const auto entry = sql::decode<sql::Entry>(detail::payload(*at));
-      if (entry && entry->piece && entry->piece->end() >= end) return true;
+      const auto entry = sql::decode<sql::Entry>(detail::entry_payload(*at));
+      if (entry && entry->piece && entry->piece->end_lsn() >= end) return true;
     }
     return false;
   }
@@ -445,7 +447,7 @@ class Simulation {
     };
     SqlGroup& group = each.process->group;
     const Term term = each.process->report.primary_in;
-    group.has_lease(term) ? check(true) : group.confirm(term, std::move(check));
+    group.has_lease(term) ? check(true) : group.confirm_leadership(term, std::move(check));
   }
 
   // ---- The outbox, as sql/postgres/outbox_delivery.hpp. 'o' is a row. 'b' gives a batch number to all rows
@@ -470,7 +472,7 @@ class Simulation {
     if (batch >= postgres.visible().size()) return;
     const auto execute = [this, records, batch] {
       for (std::size_t id = last_of(records, "b", batch); id < batch; id += kRecordBytes) {
-        if (records[id] == 'o' && mark_.advance(batch, id))
+        if (records[id] == 'o' && mark_.try_advance_to(batch, id))
           ++effects_[records.substr(id, kRecordBytes)];
       }
     };
@@ -489,7 +491,7 @@ class Simulation {
       return false;
     return std::ranges::all_of(nodes_, [&](const Node& each) {
       const bool runs =
-          &each == &*primary || each.postgres.activity() == sql::Postgres::Activity::kReplica;
+          &each == &*primary || each.postgres.activity() == sql::Postgres::LifecycleState::kReplica;
       return each.is_gone || (runs && each.postgres.tables() == primary->postgres.tables());
     });
   }
@@ -510,8 +512,8 @@ class Simulation {
   bool loses_messages_ = true;
   std::set<NodeId> cut_link_;  // its two ends
   std::string history_;        // the most that any client has seen
-  sql::WalLog log_;            // the latest that any node has applied
-  outbox::Mark mark_;
+  sql::WalMetadata log_;       // the latest that any node has applied
+  outbox::DeliveryProgress mark_;
   std::multimap<std::uint64_t, std::function<void()>> to_shard_;  // by the time of arrival
   std::map<std::string, int> effects_;
   Counts counts_;

@@ -23,16 +23,16 @@ std::string read(const EventFeed& feed, EventFeed::Cursor& cursor) {
 TEST_CASE("a stream begins with the latest overview", "[admin]") {
   EventFeed feed;
   feed.write("old");
-  feed.begin_overview();
+  feed.begin_state_dump();
   feed.write("state");
   feed.write("new");
-  CHECK(feed.take());
-  EventFeed::Cursor cursor = feed.begin();
+  CHECK(feed.collect_new_events());
+  EventFeed::Cursor cursor = feed.make_cursor();
   CHECK(read(feed, cursor) == "data: state\n\ndata: new\n\n");
-  CHECK_FALSE(feed.take());
+  CHECK_FALSE(feed.collect_new_events());
   feed.write("newer");
-  CHECK(read(feed, cursor).empty());  // take() was not called
-  CHECK(feed.take());
+  CHECK(read(feed, cursor).empty());  // collect_new_events() was not called
+  CHECK(feed.collect_new_events());
   CHECK(read(feed, cursor) == "data: newer\n\n");
   feed.add_keepalive();
   CHECK(read(feed, cursor) == ":\n\n");
@@ -41,16 +41,16 @@ TEST_CASE("a stream begins with the latest overview", "[admin]") {
 TEST_CASE("a slow stream is told how many events it missed, and gets an overview", "[admin]") {
   EventFeed feed;
   feed.write("first");
-  CHECK(feed.take());
-  EventFeed::Cursor cursor = feed.begin();
+  CHECK(feed.collect_new_events());
+  EventFeed::Cursor cursor = feed.make_cursor();
   CHECK(read(feed, cursor) == "data: first\n\n");
   for (std::size_t i = 0; i < EventFeed::kMaxBatches; ++i) {
     feed.write("missed");
-    CHECK(feed.take());
+    CHECK(feed.collect_new_events());
   }
-  feed.begin_overview();
+  feed.begin_state_dump();
   feed.write("state");
-  CHECK(feed.take());
+  CHECK(feed.collect_new_events());
   const std::string text = read(feed, cursor);
   CHECK_THAT(text, ContainsSubstring("\"kind\":\"left_out\",\"count\":" +
                                      std::to_string(EventFeed::kMaxBatches) + "}\n\n") &&
@@ -59,15 +59,15 @@ TEST_CASE("a slow stream is told how many events it missed, and gets an overview
 
 TEST_CASE("while nobody takes events, the memory for them is bounded", "[admin]") {
   EventFeed feed;
-  feed.begin_overview();
-  CHECK(feed.take());
-  EventFeed::Cursor cursor = feed.begin();
+  feed.begin_state_dump();
+  CHECK(feed.collect_new_events());
+  EventFeed::Cursor cursor = feed.make_cursor();
   CHECK(read(feed, cursor).empty());
   const std::string line(1000, 'x');
   for (int i = 0; i < 1000; ++i) feed.write(line);
-  CHECK(feed.take());
+  CHECK(feed.collect_new_events());
   feed.write("next");
-  CHECK(feed.take());
+  CHECK(feed.collect_new_events());
   const std::string text = read(feed, cursor);
   CHECK(text.size() > EventFeed::kMaxBatchBytes / 2);
   CHECK(text.size() < EventFeed::kMaxBatchBytes + 200);
@@ -76,14 +76,14 @@ TEST_CASE("while nobody takes events, the memory for them is bounded", "[admin]"
 
 TEST_CASE("after clear(), a stream begins with what comes next", "[admin]") {
   EventFeed feed;
-  feed.begin_overview();
+  feed.begin_state_dump();
   feed.write("old");
-  CHECK(feed.take());
+  CHECK(feed.collect_new_events());
   feed.clear();
-  EventFeed::Cursor cursor = feed.begin();
+  EventFeed::Cursor cursor = feed.make_cursor();
   CHECK(read(feed, cursor).empty());
   feed.write("new");
-  CHECK(feed.take());
+  CHECK(feed.collect_new_events());
   CHECK(read(feed, cursor) == "data: new\n\n");
 }
 
@@ -91,11 +91,11 @@ TEST_CASE("a stream that begins with a comment has missed nothing", "[admin]") {
   EventFeed feed;
   feed.write("old");
   feed.clear();
-  EventFeed::Cursor cursor = feed.begin();
+  EventFeed::Cursor cursor = feed.make_cursor();
   feed.add_keepalive();
   CHECK(read(feed, cursor) == ":\n\n");
   feed.write("new");
-  CHECK(feed.take());
+  CHECK(feed.collect_new_events());
   CHECK(read(feed, cursor) == "data: new\n\n");
 }
 

@@ -114,14 +114,14 @@ class Endpoint {
     REQUIRE(::getsockname(listener, reinterpret_cast<sockaddr*>(&address), &size) == 0);
     port_ = ntohs(address.sin_port);
     HttpEndpoint::Options options;
-    options.listener = listener;
+    options.listener_fd = listener;
     options.access.host_names = {"localhost"};
     options.max_connection_time = max_connection_time;
     options.request_metrics = [this, loop] {
       ++requests_;
-      if (loop == Loop::kAnswers) server_->publish(std::make_shared<ServerMetrics>());
+      if (loop == Loop::kAnswers) server_->publish_metrics(std::make_shared<ServerMetrics>());
     };
-    options.listen = [this](bool listens) { is_listening_ = listens; };
+    options.set_events_enabled = [this](bool listens) { is_listening_ = listens; };
     server_ = std::make_unique<HttpServer>(std::move(options));
     server_->record_loop_activity(BootClock().now_ms());
     REQUIRE(server_->start());
@@ -249,7 +249,7 @@ TEST_CASE("another password ends the streams", "[admin]") {
 
 TEST_CASE("a stream continues until the browser leaves", "[admin][waits]") {
   Endpoint endpoint(Endpoint::Loop::kAnswers, 1s);
-  EventFeed& events = endpoint.server().events();
+  EventFeed& events = endpoint.server().event_feed();
   {
     const Browser browser = endpoint.connect();
     browser.ask("/events");
@@ -282,13 +282,13 @@ TEST_CASE("a hundred streams that nobody reads cost little, and probes are answe
              StartsWith("HTTP/1.1 503 ") && EndsWith("too many event streams are open\n"));
   const std::uint64_t before_bytes = process_memory().used_bytes;
   const std::string line(1000, 'x');
-  for (int i = 0; i < 100'000; ++i) endpoint.server().events().write(line);  // 100 MB for each
+  for (int i = 0; i < 100'000; ++i) endpoint.server().event_feed().write(line);  // 100 MB for each
   CHECK_THAT(endpoint.connect().get("/live"), StartsWith("HTTP/1.1 200 OK\r\n"));
   CHECK_THAT(endpoint.connect().get("/health"), StartsWith("HTTP/1.1 200 OK\r\n"));
   CHECK(process_memory().used_bytes < before_bytes + 50'000'000);
   idle.pop_back();
   CHECK(eventually([&] {  // the endpoint notices it when it writes to the stream
-    endpoint.server().events().write(line);
+    endpoint.server().event_feed().write(line);
     const Browser next = endpoint.connect();
     next.ask("/events");
     return next.receive_until("\r\n").starts_with("HTTP/1.1 200 OK");
@@ -314,7 +314,7 @@ TEST_CASE("with a password, a token opens a stream, and nothing else", "[admin]"
 
 TEST_CASE("pages of other members may read events, and those of other sites may not", "[admin]") {
   Endpoint endpoint;
-  endpoint.server().set_members({"kv-2:9090"});
+  endpoint.server().set_member_addresses({"kv-2:9090"});
   const Browser browser = endpoint.connect();
   browser.ask("/events", "Origin: http://kv-2:9090\r\nSec-Fetch-Site: cross-site\r\n");
   CHECK_THAT(browser.receive_until("retry: 1000\n\n"),

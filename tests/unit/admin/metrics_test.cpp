@@ -33,7 +33,7 @@ ServerMetrics one_node() {
   system.id = kSystemGroup;
   GroupMetrics data;
   data.id = kFirstDataGroup;
-  data.leads = data.has_leader = 1;
+  data.is_leader = data.has_leader = 1;
   data.keys = 42;
   metrics.node.groups = {system, data};
   return metrics;
@@ -44,9 +44,9 @@ ServerMetrics one_node() {
 TEST_CASE("metrics are in the text format of Prometheus", "[admin]") {
   std::string out;
   PrometheusWriter page(out);
-  page.begin("requests_total", "counter", "Answered requests");
-  page.sample({{"command", "a\"b\\c\nd"}, {"status", "ok"}}, std::uint64_t{3});
-  page.write_unlabeled("age_seconds", "gauge", "Age", 0.25);
+  page.begin_metric("requests_total", "counter", "Answered requests");
+  page.write_sample({{"command", "a\"b\\c\nd"}, {"status", "ok"}}, std::uint64_t{3});
+  page.write_unlabeled_metric("age_seconds", "gauge", "Age", 0.25);
   CHECK(out ==
         "# HELP requests_total Answered requests\n"
         "# TYPE requests_total counter\n"
@@ -59,10 +59,10 @@ TEST_CASE("metrics are in the text format of Prometheus", "[admin]") {
 TEST_CASE("the buckets of a histogram are cumulative, in seconds, and end with +Inf", "[admin]") {
   std::string out;
   PrometheusWriter page(out);
-  page.begin("took_seconds", "histogram", "Duration");
+  page.begin_metric("took_seconds", "histogram", "Duration");
   Histogram took;
   for (const std::uint64_t us : {10, 100, 5000, 60'000'000}) took.add(us);
-  page.histogram({{"to", "2"}}, took);
+  page.write_histogram({{"to", "2"}}, took);
   CHECK_THAT(out, ContainsSubstring("took_seconds_bucket{to=\"2\",le=\"1.6e-05\"} 1\n"));
   CHECK_THAT(out, ContainsSubstring("took_seconds_bucket{to=\"2\",le=\"0.000128\"} 2\n"));
   CHECK_THAT(out, ContainsSubstring("took_seconds_bucket{to=\"2\",le=\"8.388608\"} 3\n"));
@@ -76,7 +76,7 @@ TEST_CASE("each metric has the labels that dashboards expect", "[admin]") {
   ServerMetrics metrics = one_node();
   metrics.commands = {{"get", {}, 0}};
   metrics.refused_requests = 5;
-  const std::string page = metrics_page(metrics);
+  const std::string page = render_metrics_page(metrics);
   const std::set<std::string> found = series(page);
   for (const char* name :
        {"raft_term{node_id=\"7\",raft_group=\"1\"}",
@@ -105,7 +105,7 @@ TEST_CASE("the page never has more than kMaxSeries series", "[admin]") {
     metrics.node.round_trips[NodeId{i}].add(i);
     metrics.commands.push_back({names.emplace_back("command" + std::to_string(i)), {}, 0});
   }
-  const std::string page = metrics_page(metrics);
+  const std::string page = render_metrics_page(metrics);
   const std::set<std::string> found = series(page);
   CHECK(found.size() <= kMaxSeries);
   CHECK(found.size() > kMaxSeries / 2);  // the bound is not far too strict

@@ -11,12 +11,14 @@ namespace {
 
 // The status of the refusal; 0: the request may see the page.
 unsigned refusal(const HttpRequest& request,
-                 const HttpAccess& access = {{"localhost", "node1"}, ""}) {
-  return refuse(request, find_page(request.path), access).value_or(HttpAnswer{0, ""}).status;
+                 const HttpAccessRules& access = {{"localhost", "node1"}, ""}) {
+  return check_request(request, find_page(request.path), access)
+      .value_or(PageResponse{0, ""})
+      .status;
 }
 
-HttpAnswer show(std::string_view path, const AdminView& view) {
-  return find_page(path)->show(view);
+PageResponse show(std::string_view path, const PageContext& view) {
+  return find_page(path)->render(view);
 }
 
 }  // namespace
@@ -53,7 +55,8 @@ TEST_CASE("pages of other web sites are refused", "[admin]") {
 }
 
 TEST_CASE("pages of other members may only read events", "[admin]") {
-  const HttpAccess access{{"localhost"}, "", false, {"kv-2:9090", "kv-3:80", "127.0.0.1:9091"}};
+  const HttpAccessRules access{
+      {"localhost"}, "", false, {"kv-2:9090", "kv-3:80", "127.0.0.1:9091"}};
   const auto from = [&](const char* origin, const char* path = "/events") {
     return refusal({.method = "GET", .path = path, .host = "localhost:9090", .origin = origin},
                    access);
@@ -88,7 +91,7 @@ TEST_CASE("other web sites can't open streams that they can't read", "[admin]") 
 }
 
 TEST_CASE("with a password, metrics need it and probes do not", "[admin]") {
-  const HttpAccess access{{"localhost"}, "s3cret"};
+  const HttpAccessRules access{{"localhost"}, "s3cret"};
   const auto metrics = [&](const char* authorization, const char* host = "localhost") {
     return refusal({"GET", "/metrics", host, "", authorization}, access);
   };
@@ -103,10 +106,10 @@ TEST_CASE("with a password, metrics need it and probes do not", "[admin]") {
 }
 
 TEST_CASE("with HTTPS, metrics may need a client certificate", "[admin]") {
-  const HttpAccess access{{"localhost"}, "", true};
+  const HttpAccessRules access{{"localhost"}, "", true};
   HttpRequest request{.method = "GET", .path = "/metrics", .host = "localhost"};
   CHECK(refusal(request, access) == 403);
-  request.has_certificate = true;
+  request.has_valid_certificate = true;
   CHECK(refusal(request, access) == 0);
   CHECK(refusal({.method = "GET", .path = "/live", .host = "localhost"}, access) == 0);
 }
@@ -114,7 +117,7 @@ TEST_CASE("with HTTPS, metrics may need a client certificate", "[admin]") {
 TEST_CASE("/live fails only while the event loop hangs", "[admin]") {
   CHECK(show("/live", {.loop_inactive_ms = 1000}).status == 200);
   CHECK(show("/live", {.has_started = false, .loop_inactive_ms = 3'600'000}).status == 200);
-  const HttpAnswer hangs = show("/live", {.loop_inactive_ms = 12'000});
+  const PageResponse hangs = show("/live", {.loop_inactive_ms = 12'000});
   CHECK(hangs.status == 503);
   CHECK(hangs.body == "the event loop of this node has not run for 12 s\n");
 }
@@ -131,14 +134,14 @@ TEST_CASE("/health says why no majority is reachable", "[admin]") {
 TEST_CASE("/ready says how many entries a node is behind", "[admin]") {
   ServerMetrics metrics;
   metrics.node.entries_behind = 12;
-  metrics.node.behind_ms = 999;
+  metrics.node.apply_lag_ms = 999;
   CHECK(show("/ready", {.metrics = &metrics}).status == 200);
   CHECK(show("/ready", {.metrics = &metrics}).body == "ready, 12 entries behind\n");
-  metrics.node.behind_ms = 1000;
+  metrics.node.apply_lag_ms = 1000;
   CHECK(show("/ready", {.metrics = &metrics}).status == 503);
   CHECK(show("/ready", {.metrics = &metrics}).body ==
         "this node is catching up: 12 entries behind\n");
-  metrics.node.not_serving = "group 1 has no leader";
+  metrics.node.not_serving_reason = "group 1 has no leader";
   CHECK(show("/ready", {.metrics = &metrics}).body == "group 1 has no leader\n");
   metrics.is_stopping = true;
   CHECK(show("/ready", {.metrics = &metrics}).body == "this node is stopping\n");

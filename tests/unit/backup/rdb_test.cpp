@@ -22,8 +22,8 @@ namespace seshat::rdb_test {
 namespace {
 
 using backup::Record;
+using backup::RecordType;
 using backup::serialize_stream_part;
-using backup::Type;
 using namespace std::string_literals;
 
 // Reads pieces of `file`, as a disk gives them.
@@ -40,7 +40,7 @@ backup::RdbInput::Read read_of(std::string_view file) {
 using Row = std::tuple<std::string, std::string, std::uint32_t, std::optional<std::uint64_t>>;
 
 struct Dump {
-  backup::Info info;
+  backup::BackupInfo info;
   std::vector<Row> rows;
   std::string problem;
 };
@@ -164,9 +164,9 @@ TEST_CASE("functions are read, data of modules is skipped", "[rdb]") {
   const Dump dump = read_all(file_of("\xf5\4code"s + module_facts + "\0\1a\1b"s));
   CHECK(dump.problem.empty());
   CHECK(dump.rows == std::vector<Row>{{"", "code", 0, std::nullopt}, {"a", "b", 0, std::nullopt}});
-  const Record library{0, Type::kLibrary, {}, "code"};
-  CHECK_FALSE(library.begins_key());
-  CHECK_THAT(written({library, {0, Type::kString, "a", "b"}}),
+  const Record library{0, RecordType::kLibrary, {}, "code"};
+  CHECK_FALSE(library.is_first_of_key());
+  CHECK_THAT(written({library, {0, RecordType::kString, "a", "b"}}),
              ContainsSubstring("\xf5\4code\xfe\0\0\1a\1b"s));
 }
 
@@ -232,7 +232,7 @@ TEST_CASE("hashes, lists, sets and sorted sets are read in plain and in packed e
 }
 
 TEST_CASE("an RDB file that ends too early is refused, wherever it ends", "[rdb]") {
-  const std::string file = written({{0, Type::kString, "key", "value", 1'800'000'000'001}});
+  const std::string file = written({{0, RecordType::kString, "key", "value", 1'800'000'000'001}});
   REQUIRE(read_all(file).problem.empty());
   for (std::size_t size = 0; size < file.size(); ++size) {
     INFO(size);
@@ -256,7 +256,7 @@ TEST_CASE("dumps of Redis 8 and Valkey 9 are read, and refused wherever they are
 
 // The version is in the checksum, too.
 TEST_CASE("an RDB file with one changed bit is refused, whichever it is", "[rdb]") {
-  const std::string file = written({{0, Type::kString, "key", "value", 1'800'000'000'001}});
+  const std::string file = written({{0, RecordType::kString, "key", "value", 1'800'000'000'001}});
   for (std::size_t bit = 0; bit < 8 * file.size(); ++bit) {
     std::string changed = file;
     changed[bit / 8] = static_cast<char>(changed[bit / 8] ^ 1 << bit % 8);
@@ -297,12 +297,12 @@ TEST_CASE("strings that LZF can't have compressed are refused", "[rdb]") {
 TEST_CASE("what is written to an RDB file is read back", "[rdb]") {
   const std::string middle(5000, 'm');
   const std::string large(200'000, 'l');
-  const Dump dump = read_all(written({{0, Type::kString, "a", "1"},
-                                      {0, Type::kString, "", "", 1'800'000'000'001},
-                                      {15, Type::kString, middle, large},
-                                      {0, Type::kString, "z", "\0\n"s}}));
+  const Dump dump = read_all(written({{0, RecordType::kString, "a", "1"},
+                                      {0, RecordType::kString, "", "", 1'800'000'000'001},
+                                      {15, RecordType::kString, middle, large},
+                                      {0, RecordType::kString, "z", "\0\n"s}}));
   CHECK(dump.problem.empty());
-  CHECK(dump.info == backup::Info{.taken_at_ms = 1'800'000'000'000, .version = "0.3.0"});
+  CHECK(dump.info == backup::BackupInfo{.taken_at_ms = 1'800'000'000'000, .version = "0.3.0"});
   CHECK(dump.rows == std::vector<Row>{{"a", "1", 0, std::nullopt},
                                       {"", "", 0, 1'800'000'000'001},
                                       {middle, large, 15, std::nullopt},
@@ -315,16 +315,17 @@ TEST_CASE("a large collection is written in parts, and their number of elements 
   const auto part = [](std::uint64_t before, std::uint64_t total, std::string_view element) {
     std::string value;
     backup::append_elements_header(before, total, value);
-    backup::append_element(Type::kList, {element}, value);
+    backup::append_element(RecordType::kList, {element}, value);
     return value;
   };
   const std::string first = part(0, 2, "a");
   const std::string second = part(1, 2, "b");
-  std::string file = written({{0, Type::kList, "l", first}, {0, Type::kList, "l", second}});
+  std::string file =
+      written({{0, RecordType::kList, "l", first}, {0, RecordType::kList, "l", second}});
   file = file.substr(file.find("\1\1l"));
   CHECK(file.starts_with("\1\1l\2\1a\1b\xff"));
   backup::RdbWriter writer({}, [](std::string_view) { return Result<void>(); });
-  REQUIRE(writer.add({0, Type::kList, "l", first}));
+  REQUIRE(writer.add({0, RecordType::kList, "l", first}));
   CHECK_FALSE(writer.finish());
 }
 
@@ -337,8 +338,8 @@ TEST_CASE("an RDB file keeps the counters of a stream and of its groups", "[rdb]
       serialize_stream_part(backup::stream_group_part("readers", "7-1", "2"))};
   std::string value;
   backup::append_elements_header(0, 1, value);
-  for (const std::string& part : parts) backup::append_element(Type::kStream, {part}, value);
-  const std::string file = written({{0, Type::kStream, "s", value}});
+  for (const std::string& part : parts) backup::append_element(RecordType::kStream, {part}, value);
+  const std::string file = written({{0, RecordType::kStream, "s", value}});
   CHECK(file.starts_with("REDIS0010"));
   std::vector<std::string> found;
   const std::string keys = file.substr(9, file.size() - 18);  // without both ends

@@ -13,7 +13,7 @@
 
 namespace seshat::cpu_shortage_test {
 
-using seshat::CpuShortage;
+using seshat::CpuContentionDetector;
 
 namespace {
 
@@ -51,14 +51,14 @@ class Counts {
 TEST_CASE("cores are short where a thread waits a third of the time in which it could run",
           "[cpu-shortage]") {
   Counts counts;
-  CpuShortage shortage(counts.path());
-  CpuShortage::Clock::time_point now{};
-  CHECK_FALSE(shortage.measure(now));  // what was before does not count
+  CpuContentionDetector shortage(counts.path());
+  CpuContentionDetector::Clock::time_point now{};
+  CHECK_FALSE(shortage.detect_contention(now));  // what was before does not count
   const auto after = [&](int ran_ms, int waited_ms) {
     counts.ran(ran_ms);
     counts.waited(waited_ms);
     now += 100ms;
-    return shortage.measure(now);
+    return shortage.detect_contention(now);
   };
   CHECK_FALSE(after(30, 14));
   CHECK(after(30, 16));
@@ -71,32 +71,32 @@ TEST_CASE("cores are short where a thread waits a third of the time in which it 
 
 TEST_CASE("a thread that hardly wants to run says nothing of the machine", "[cpu-shortage]") {
   Counts counts;
-  CpuShortage shortage(counts.path());
-  CpuShortage::Clock::time_point now{};
-  CHECK_FALSE(shortage.measure(now));
+  CpuContentionDetector shortage(counts.path());
+  CpuContentionDetector::Clock::time_point now{};
+  CHECK_FALSE(shortage.detect_contention(now));
   counts.waited(1);
-  CHECK_FALSE(shortage.measure(now += 100ms));
+  CHECK_FALSE(shortage.detect_contention(now += 100ms));
   counts.waited(2);
-  CHECK(shortage.measure(now += 100ms));
+  CHECK(shortage.detect_contention(now += 100ms));
 }
 
 TEST_CASE("it looks ten times a second at most", "[cpu-shortage]") {
   Counts counts;
-  CpuShortage shortage(counts.path());
-  CpuShortage::Clock::time_point now{};
-  CHECK_FALSE(shortage.measure(now));
+  CpuContentionDetector shortage(counts.path());
+  CpuContentionDetector::Clock::time_point now{};
+  CHECK_FALSE(shortage.detect_contention(now));
   counts.waited(50);
-  CHECK_FALSE(shortage.measure(now += 99ms));
-  CHECK(shortage.measure(now += 1ms));
+  CHECK_FALSE(shortage.detect_contention(now += 99ms));
+  CHECK(shortage.detect_contention(now += 1ms));
 }
 
 TEST_CASE("where the kernel does not count, nothing is short", "[cpu-shortage]") {
-  CpuShortage::Clock::time_point now{};
-  CpuShortage none("/no/such/file");
-  CHECK_FALSE(none.measure(now));
-  CHECK_FALSE(none.measure(now += 1s));
-  CpuShortage empty("/dev/null");
-  CHECK_FALSE(empty.measure(now += 1s));
+  CpuContentionDetector::Clock::time_point now{};
+  CpuContentionDetector none("/no/such/file");
+  CHECK_FALSE(none.detect_contention(now));
+  CHECK_FALSE(none.detect_contention(now += 1s));
+  CpuContentionDetector empty("/dev/null");
+  CHECK_FALSE(empty.detect_contention(now += 1s));
 }
 
 }  // namespace seshat::cpu_shortage_test

@@ -15,11 +15,11 @@ TEST_CASE("each bit and the size of the bytes count", "[fold_hash]") {
   std::size_t texts = 0;
   for (std::size_t size = 0; size <= 40; ++size) {
     std::string text(size, '\0');
-    hashes.insert(fold_hash(text));
+    hashes.insert(fast_hash(text));
     ++texts;
     for (std::size_t bit = 0; bit < 8 * size; ++bit) {
       text[bit / 8] = static_cast<char>(1 << bit % 8);
-      hashes.insert(fold_hash(text));
+      hashes.insert(fast_hash(text));
       text[bit / 8] = '\0';
       ++texts;
     }
@@ -28,8 +28,8 @@ TEST_CASE("each bit and the size of the bytes count", "[fold_hash]") {
 }
 
 TEST_CASE("a key and its value are not exchanged", "[fold_hash]") {
-  CHECK(fold_hash("b", fold_hash("a")) != fold_hash("a", fold_hash("b")));
-  CHECK(fold_hash("", fold_hash("ab")) != fold_hash("b", fold_hash("a")));
+  CHECK(fast_hash("b", fast_hash("a")) != fast_hash("a", fast_hash("b")));
+  CHECK(fast_hash("", fast_hash("ab")) != fast_hash("b", fast_hash("a")));
 }
 
 }  // namespace seshat::fold_hash_test

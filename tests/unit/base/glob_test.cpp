@@ -10,11 +10,11 @@
 namespace seshat::glob_test {
 namespace {
 
-using seshat::Case;
+using seshat::CaseSensitivity;
 using seshat::glob_matches;
 
 bool matches_any_case(std::string_view pattern, std::string_view text) {
-  return glob_matches(pattern, text, Case::kInsensitive);
+  return glob_matches(pattern, text, CaseSensitivity::kInsensitive);
 }
 
 }  // namespace
@@ -105,11 +105,11 @@ TEST_CASE("a matcher gives up when its steps are used up", "[glob]") {
                std::string(200'000, '*') + "a");
   GlobMatcher glob(100'000);
   CHECK(glob.matches("a*", text));
-  CHECK(glob.steps() < 10);
+  CHECK(glob.steps_used() < 10);
   CHECK_FALSE(glob.matches(pattern, text));
-  CHECK(glob.is_exhausted());
-  CHECK(glob.steps() < 102'000);
-  glob.allow(1'000'000);
+  CHECK(glob.is_over_step_limit());
+  CHECK(glob.steps_used() < 102'000);
+  glob.raise_step_limit(1'000'000);
   CHECK_FALSE(glob.matches("*", text));
 }
 

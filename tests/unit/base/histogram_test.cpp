@@ -8,12 +8,12 @@ namespace seshat::histogram_test {
 TEST_CASE("a histogram counts how many durations were shorter than a power of two", "[histogram]") {
   Histogram took;
   for (const std::uint64_t us : {0, 1, 2, 3, 4, 1023, 1024}) took.add(us);
-  CHECK(took.count_below(0) == 1);
-  CHECK(took.count_below(1) == 2);
-  CHECK(took.count_below(2) == 4);
-  CHECK(took.count_below(3) == 5);
-  CHECK(took.count_below(10) == 6);
-  CHECK(took.count_below(11) == 7);
+  CHECK(took.count_below_pow2(0) == 1);
+  CHECK(took.count_below_pow2(1) == 2);
+  CHECK(took.count_below_pow2(2) == 4);
+  CHECK(took.count_below_pow2(3) == 5);
+  CHECK(took.count_below_pow2(10) == 6);
+  CHECK(took.count_below_pow2(11) == 7);
   CHECK(took.count() == 7);
   CHECK(took.sum_us() == 2057);
 }
@@ -21,7 +21,7 @@ TEST_CASE("a histogram counts how many durations were shorter than a power of tw
 TEST_CASE("a histogram counts durations of any length", "[histogram]") {
   Histogram took;
   took.add(std::uint64_t{1} << 50);
-  CHECK(took.count_below(30) == 0);
+  CHECK(took.count_below_pow2(30) == 0);
   CHECK(took.count() == 1);
   took.add(took);
   CHECK(took.count() == 2);

@@ -123,7 +123,7 @@ TEST_CASE("time is UTC with milliseconds, cut and not rounded") {
 TEST_CASE("a changed level counts for all loggers that were made of each other") {
   Lines lines;
   const Logger log = lines.logger(LogLevel::kInfo, LogFormat::kText);
-  const Logger node = log.with({{"node", 1}});
+  const Logger node = log.with_fields({{"node", 1}});
   node.debug("not yet");
   log.set_level(LogLevel::kDebug);
   node.debug("now");
@@ -141,21 +141,21 @@ TEST_CASE("a logger writes its level and what is above") {
     CHECK(lines.all().size() == 4 - static_cast<std::size_t>(least));
     CHECK_THAT(lines.all().front(), ContainsSubstring(std::string(seshat::log_level_name(least))));
     CHECK_THAT(lines.all().back(), ContainsSubstring("\"error\""));
-    CHECK(log.enabled(least));
-    CHECK(log.enabled(LogLevel::kDebug) == (least == LogLevel::kDebug));
+    CHECK(log.is_enabled(least));
+    CHECK(log.is_enabled(LogLevel::kDebug) == (least == LogLevel::kDebug));
   }
 }
 
 TEST_CASE("JSON names the part and the thread, and each part has its own level") {
   Lines lines;
   const Logger log = lines.logger(LogLevel::kWarn, LogFormat::kJson);
-  const Logger peer = log.of(LogComponent::kPeer);
+  const Logger peer = log.for_component(LogComponent::kPeer);
   LogLevels levels;
   levels.fill(LogLevel::kWarn);
   levels.at(static_cast<std::size_t>(LogComponent::kPeer)) = LogLevel::kDebug;
   log.set_levels(levels);
   log.info("no");
-  log.of(LogComponent::kNode).info("no");
+  log.for_component(LogComponent::kNode).info("no");
   std::thread([&] {
     name_this_thread("seshat-peers");
     peer.debug("yes");
@@ -169,7 +169,7 @@ TEST_CASE("JSON names the part and the thread, and each part has its own level")
 TEST_CASE("repeated lines are left out and counted, by message") {
   Lines lines;
   const Logger log = lines.logger(LogLevel::kInfo, LogFormat::kText);
-  log.limit_repeats();
+  log.enable_rate_limit();
   constexpr std::uint64_t kLines = 10'000;
   for (std::uint64_t i = 0; i < kLines; ++i) log.info("again", {{"i", i}});
   log.info("another");
@@ -188,7 +188,7 @@ TEST_CASE("repeated lines are left out and counted, by message") {
   };
   const auto deadline = std::chrono::steady_clock::now() + std::chrono::seconds(5);
   while (left_out() + count(" again i=") < kLines && std::chrono::steady_clock::now() < deadline) {
-    log.report_repeats();
+    log.report_suppressed_lines();
   }
   CHECK(left_out() + count(" again i=") == kLines);
   CHECK(count(" again i=") < kLines / 10);
@@ -228,7 +228,7 @@ TEST_CASE("fixed fields come first, on every line, and leave the first logger al
   for (const auto format : {LogFormat::kText, LogFormat::kJson}) {
     Lines lines;
     const Logger log = lines.logger(LogLevel::kInfo, format);
-    const Logger group_log = log.with({{"node", 1}}).with({{"group", 0}});
+    const Logger group_log = log.with_fields({{"node", 1}}).with_fields({{"group", 0}});
     group_log.info("m", {{"term", 5}});
     log.info("m");
     const bool json = format == LogFormat::kJson;
@@ -291,7 +291,7 @@ TEST_CASE("threads share a logger, and each line stays whole") {
   std::vector<std::thread> threads;
   for (int t = 0; t < kThreads; ++t) {
     threads.emplace_back([&log, t] {
-      const Logger mine = log.with({{"thread", t}});
+      const Logger mine = log.with_fields({{"thread", t}});
       for (int i = 0; i < kLinesEach; ++i) mine.info("line", {{"i", i}});
     });
   }

@@ -23,7 +23,7 @@ std::uint64_t limit_of(const std::map<std::string, std::string>& files) {
     std::filesystem::create_directories(std::filesystem::path(name + path).parent_path());
     std::ofstream(name + path) << text;
   }
-  const std::uint64_t limit_bytes = seshat::control_group_memory_bytes(name);
+  const std::uint64_t limit_bytes = seshat::cgroup_memory_limit_bytes(name);
   std::filesystem::remove_all(name);
   return limit_bytes;
 }
@@ -87,7 +87,7 @@ TEST_CASE("without control groups, or without a limit, all of the machine is the
 
 TEST_CASE("the shares of a node's memory are never more than it has", "[memory]") {
   for (std::uint64_t mb = seshat::kMinMemoryMb; mb <= seshat::kMaxMemoryMb; mb += 1 + mb / 9) {
-    const seshat::MemoryShares of = seshat::memory_shares(mb);
+    const seshat::MemoryBudget of = seshat::memory_budget(mb);
     CAPTURE(mb);
     CHECK(of.program_mb + of.row_cache_mb + of.block_cache_mb + of.write_buffers_mb +
               of.write_behind_mb + of.raft_log_mb + of.clients_mb <=

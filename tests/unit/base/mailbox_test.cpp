@@ -56,9 +56,9 @@ TEST_CASE("what was pushed is taken once, in order", "[mailbox]") {
   Mailbox<int> box(counted.wake(), 10);
   for (int i = 0; i < 3; ++i) box.push(i);
   std::vector<int> items = {99};
-  box.take(items);
+  box.take_all(items);
   CHECK(items == std::vector<int>{0, 1, 2});
-  box.take(items);
+  box.take_all(items);
   CHECK(items.empty());
 }
 
@@ -71,7 +71,7 @@ TEST_CASE("the owner is woken when the box was empty, and only then", "[mailbox]
   CHECK_FALSE(box.claim_wake_up());
   CHECK(counted.wakes == 1);
   std::vector<int> items;
-  box.take(items);
+  box.take_all(items);
   box.push(4);
   CHECK(counted.wakes == 2);
 }
@@ -91,7 +91,7 @@ TEST_CASE("what gathered at a poster comes in order behind what waits, with one 
   CHECK(second.empty());
   CHECK(counted.wakes == 1);
   std::vector<int> items;
-  box.take(items);
+  box.take_all(items);
   CHECK(items == std::vector<int>{1, 2, 3, 4});
 }
 
@@ -109,13 +109,13 @@ TEST_CASE(
   CHECK(counted.wakes == 1);
   CHECK_FALSE(box.claim_wake_up());  // the owner was woken for all of it
   std::vector<int> items;
-  box.take(items);
+  box.take_all(items);
   CHECK(items == std::vector<int>{1, 2, 4});
   box.push_without_wake(5);
   CHECK(box.claim_wake_up());
   box.push(6);  // who claimed sees to this as well
   CHECK(counted.wakes == 1);
-  box.take(items);
+  box.take_all(items);
   CHECK(items == std::vector<int>{5, 6});
   CHECK_FALSE(box.claim_wake_up());
 }
@@ -128,7 +128,7 @@ TEST_CASE("what may be lost is refused at the bound, what may not is taken", "[m
   CHECK_FALSE(box.push_droppable_without_wake(3));
   box.push(4);
   std::vector<int> items;
-  box.take(items);
+  box.take_all(items);
   CHECK(items == std::vector<int>{1, 2, 4});
   CHECK(box.push_droppable_without_wake(5));  // there is room again
 }
@@ -147,7 +147,7 @@ TEST_CASE("items that can only be moved pass through", "[mailbox]") {
   Mailbox<std::unique_ptr<int>> box(counted.wake(), 1);
   box.push(std::make_unique<int>(7));
   std::vector<std::unique_ptr<int>> items;
-  box.take(items);
+  box.take_all(items);
   REQUIRE(items.size() == 1);
   CHECK(*items[0] == 7);
 }
@@ -162,7 +162,7 @@ TEST_CASE("a wake-up may push: it is called outside the lock", "[mailbox]") {
       1);
   box->push(1);
   std::vector<int> items;
-  box->take(items);
+  box->take_all(items);
   CHECK(items == std::vector<int>{1, 2});
 }
 
@@ -181,7 +181,7 @@ TEST_CASE("from many threads, everything comes and each poster's order holds", "
   std::vector<Posted> items;
   for (int left = kThreads * kEach; left > 0; left -= static_cast<int>(items.size())) {
     owner.wait();  // a wake-up that was lost would leave us here
-    box.take(items);
+    box.take_all(items);
     for (const auto& [who, which] : items) REQUIRE(next[static_cast<std::size_t>(who)]++ == which);
   }
   for (std::thread& poster : posters) poster.join();
@@ -208,7 +208,7 @@ TEST_CASE("from many threads, what may be lost never passes its bound", "[mailbo
   std::vector<int> items;
   for (bool ended = false; !ended;) {
     owner.wait();
-    box.take(items);
+    box.take_all(items);
     ended = items.back() == -1;
     taken += items.size() - (ended ? 1 : 0);
     REQUIRE(items.size() <= kBound + (ended ? 1 : 0));

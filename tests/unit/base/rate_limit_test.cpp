@@ -8,13 +8,13 @@
 namespace seshat::rate_limit_test {
 
 TEST_CASE("a limit allows the first things in each second") {
-  RateLimit limit(2);
-  CHECK(limit.try_take(5'000'000));
-  CHECK(limit.try_take(5'999'999));
-  CHECK_FALSE(limit.try_take(5'999'999));
-  CHECK(limit.try_take(6'000'000));
-  CHECK(limit.try_take(6'000'000));
-  CHECK_FALSE(limit.try_take(6'000'000));
+  RateLimiter limit(2);
+  CHECK(limit.try_acquire(5'000'000));
+  CHECK(limit.try_acquire(5'999'999));
+  CHECK_FALSE(limit.try_acquire(5'999'999));
+  CHECK(limit.try_acquire(6'000'000));
+  CHECK(limit.try_acquire(6'000'000));
+  CHECK_FALSE(limit.try_acquire(6'000'000));
 }
 
 }  // namespace seshat::rate_limit_test

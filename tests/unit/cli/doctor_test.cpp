@@ -15,7 +15,7 @@ namespace {
 
 std::string examine(const std::string& data_dir) {
   std::ostringstream out;
-  (void)cli::doctor({"--data-dir", data_dir}, {}, out);
+  (void)cli::run_doctor({"--data-dir", data_dir}, {}, out);
   return out.str();
 }
 
@@ -51,7 +51,7 @@ TEST_CASE("seshat doctor draws no conclusions from a directory that it may not r
 
 TEST_CASE("the disk is measured without leaving a file", "[cli][doctor]") {
   const tests::TemporaryDir dir;
-  const cli::DiskFacts disk = cli::measure_disk(dir / "not/there");
+  const cli::DiskProbeResult disk = cli::measure_disk(dir / "not/there");
   CHECK(disk.dir == dir.path().string());
   CHECK_FALSE(disk.error);
   CHECK_FALSE(disk.fsync_durations_us.empty());

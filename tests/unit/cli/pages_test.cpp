@@ -12,15 +12,15 @@ namespace seshat::pages_test {
 namespace cli = seshat::cli;
 
 TEST_CASE("the manual pages name every subcommand, flag and setting", "[cli]") {
-  const std::string program = cli::program_manual();
+  const std::string program = cli::program_man_page();
   for (const cli::Subcommand& subcommand : cli::kSubcommands) {
     CHECK_THAT(program, ContainsSubstring(cli::detail::roff_escaped(cli::usage_of(subcommand))));
   }
   for (const cli::SubcommandFlag& flag : cli::kSubcommandFlags) {
     CHECK_THAT(program, ContainsSubstring("\\fB" + cli::detail::roff_escaped(flag.name)));
   }
-  const std::string settings = cli::settings_manual();
-  for (const config::Key& key : config::keys()) {
+  const std::string settings = cli::settings_man_page();
+  for (const config::SettingDefinition& key : config::setting_definitions()) {
     CHECK_THAT(settings, ContainsSubstring("\\fB" + std::string(key.name()) + "\\fR\n"));
   }
 }
@@ -43,8 +43,8 @@ TEST_CASE("completion offers a subcommand only the flags that it accepts", "[cli
 }
 
 TEST_CASE("only the files that are installed can be generated", "[cli]") {
-  CHECK(cli::generate("_seshat").value_or("").starts_with("#compdef seshat\n"));
-  CHECK_FALSE(cli::generate("seshat.2"));
+  CHECK(cli::generate_file_contents("_seshat").value_or("").starts_with("#compdef seshat\n"));
+  CHECK_FALSE(cli::generate_file_contents("seshat.2"));
 }
 
 }  // namespace seshat::pages_test

@@ -25,12 +25,12 @@ struct Run {
 Run run(Arguments arguments) {
   std::ostringstream out;
   std::ostringstream err;
-  const std::optional<int> code = cli::run(arguments, {}, out, err);
+  const std::optional<int> code = cli::run_subcommand(arguments, {}, out, err);
   return {code, out.str(), err.str()};
 }
 
-StoppedNode node_of_three() {
-  StoppedNode node;
+StoppedNodeSummary node_of_three() {
+  StoppedNodeSummary node;
   node.data_dir = "/data";
   node.identity.id = NodeId{1};
   node.identity.cluster_id = "c1";
@@ -40,8 +40,8 @@ StoppedNode node_of_three() {
     info.addr = "node-" + std::to_string(id) + ":7379";
   }
   node.membership.members[NodeId{4}].state = MemberState::kRemoved;
-  node.applied = node.committed = Index{40};
-  node.last = Index{42};
+  node.applied_index = node.commit_index = Index{40};
+  node.last_index = Index{42};
   node.last_term = Term{3};
   node.key_count = 7;
   node.last_write_ms = kNowMs - 180'000;
@@ -51,7 +51,7 @@ StoppedNode node_of_three() {
 }  // namespace
 
 TEST_CASE("seshat recover says what a directory contains and how old it is", "[cli][recover]") {
-  CHECK(cli::text_of(node_of_three(), kNowMs) ==
+  CHECK(cli::describe_stopped_node(node_of_three(), kNowMs) ==
         "data directory  /data\n"
         "node            1 of cluster c1; the others were 2 (node-2:7379), 3 (node-3:7379)\n"
         "last write      2026-11-21T23:50:01Z, 3 minutes ago (term 3, entry 42)\n"
@@ -63,12 +63,12 @@ TEST_CASE("seshat recover says what a directory contains and how old it is", "[c
 }
 
 TEST_CASE("seshat recover says what may be missing", "[cli][recover]") {
-  StoppedNode node = node_of_three();
+  StoppedNodeSummary node = node_of_three();
   std::string text = cli::detail::recovery_risks_text(node);
   CHECK_THAT(text, StartsWith("- Writes that had not reached this node are lost"));
   CHECK_THAT(text, ContainsSubstring("although the last 2 entries may never"));
   CHECK_THAT(text, !ContainsSubstring("had no vote"));
-  node.committed = node.last;
+  node.commit_index = node.last_index;
   node.was_learner = true;
   text = cli::detail::recovery_risks_text(node);
   CHECK_THAT(text, !ContainsSubstring("may never"));

@@ -23,15 +23,15 @@ struct Founders {
   // The first founder asks these nodes. Returns what it waits for.
   std::string ask(const std::vector<AutoFounding*>& nodes) {
     for (AutoFounding* node : nodes) {
-      first.begin_request();
-      first.on_reply(reply_with(node->report_to({1})));
+      first.begin_join_request();
+      first.on_join_reply(reply_with(node->make_report_for({1})));
     }
-    return first.end_round(now_ms += 5000);
+    return first.end_join_round(now_ms += 5000);
   }
   // Lets the first founder make its list, and returns its reply from then on.
   CallReply found() {
     for (int round = 0; round < 2; ++round) ask({&second, &third});
-    FounderReport report = first.report_to({2});
+    FounderReport report = first.make_report_for({2});
     report.incarnations = first.origin().value().incarnations;
     return reply_with(report);
   }
@@ -65,8 +65,8 @@ TEST_CASE_METHOD(Founders, "only the listed incarnations become founders", "[fou
   const CallReply list = found();
   third = empty_node({3}, 23);
   for (AutoFounding* node : {&second, &third}) {
-    node->begin_request();
-    node->on_reply(list);
+    node->begin_join_request();
+    node->on_join_reply(list);
   }
   CHECK(second.origin() == first.origin());
   CHECK_FALSE(third.origin());
@@ -74,10 +74,10 @@ TEST_CASE_METHOD(Founders, "only the listed incarnations become founders", "[fou
 
 TEST_CASE_METHOD(Founders, "a late list is ignored if its maker has lost its disk", "[founding]") {
   const CallReply list = found();
-  second.begin_request();
+  second.begin_join_request();
   first = empty_node({1}, 21);
   ask({&second, &third});
-  second.on_reply(list);
+  second.on_join_reply(list);
   CHECK_FALSE(second.origin());
 }
 

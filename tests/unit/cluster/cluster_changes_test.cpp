@@ -105,8 +105,8 @@ class Town {
     }
   };
   Answered& ask(std::uint64_t of, AdminAction action, std::uint64_t node, bool force = false) {
-    return heard([&](ClusterChanges::Answer answer) {
-      changes(of).administer({action, NodeId{node}, force}, std::move(answer));
+    return heard([&](ClusterChanges::ReplyCallback answer) {
+      changes(of).route_admin_request({action, NodeId{node}, force}, std::move(answer));
     });
   }
   Answered& ask_to_join(std::uint64_t of, std::uint64_t node, std::uint64_t incarnation = 0) {
@@ -114,12 +114,13 @@ class Town {
     request.from = NodeId{node};
     request.join = JoinRequest{hello_of(node)};
     if (incarnation != 0) request.join->hello.incarnation = incarnation;
-    return heard([&](ClusterChanges::Answer answer) { handle(of, request, std::move(answer)); });
+    return heard(
+        [&](ClusterChanges::ReplyCallback answer) { handle(of, request, std::move(answer)); });
   }
-  void handle(std::uint64_t of, const CallRequest& request, ClusterChanges::Answer answer) {
-    changes(of).handle(request, std::move(answer));
+  void handle(std::uint64_t of, const CallRequest& request, ClusterChanges::ReplyCallback answer) {
+    changes(of).handle_peer_request(request, std::move(answer));
   }
-  Answered& heard(const std::function<void(ClusterChanges::Answer)>& asks) {
+  Answered& heard(const std::function<void(ClusterChanges::ReplyCallback)>& asks) {
     Answered& answered = *answers_.emplace_back(std::make_unique<Answered>());
     asks([&answered](const CallReply& reply) { answered.replies.push_back(reply); });
     return answered;
@@ -169,7 +170,7 @@ class Town {
   // Everybody who takes part knows the record, and every group follows it.
   [[nodiscard]] bool is_settled() {
     if (leader() == 0 || data.leader() == 0 || !leading().membership.record()) return false;
-    const raft::Configuration wanted = leading().membership.roles();
+    const raft::Configuration wanted = leading().membership.desired_configuration();
     const auto follows = [&](Group& group) {
       const raft::Raft& raft = group.raft(group.leader());
       return raft.configuration() == wanted && raft.configuration_index() != Index{} &&
@@ -178,14 +179,16 @@ class Town {
     return follows(system) && follows(data) && !leading().proposing;
   }
   [[nodiscard]] std::optional<MemberState> state(std::uint64_t node) {
-    return leading().membership.state(NodeId{node});
+    return leading().membership.member_state(NodeId{node});
   }
-  [[nodiscard]] std::vector<NodeId> voters() { return leading().membership.roles().voters; }
+  [[nodiscard]] std::vector<NodeId> voters() {
+    return leading().membership.desired_configuration().voters;
+  }
 
   void add_call(std::function<void()> call) { calls_.push_back(std::move(call)); }
   [[nodiscard]] Hello hello_of(std::uint64_t node) {
-    Hello hello = at(node).membership.hello(system.raft(node).log().last_index() == Index{},
-                                            system.raft(node).voted_for() != NodeId{});
+    Hello hello = at(node).membership.make_hello(system.raft(node).log().last_index() == Index{},
+                                                 system.raft(node).voted_for() != NodeId{});
     return hello;
   }
 
@@ -193,7 +196,7 @@ class Town {
 
  private:
   Membership membership_of(std::uint64_t id, std::uint64_t incarnation) {
-    Membership::Self self;
+    Membership::LocalNodeInfo self;
     self.node_id = NodeId{id};
     self.incarnation = incarnation;
     self.addr = "node-" + std::to_string(id) + ":7379";
@@ -207,10 +210,10 @@ class Town {
   }
   void handshake(std::uint64_t id) {
     Membership& membership = at(id).membership;
-    for (const auto& [peer, addr] : membership.members()) {
+    for (const auto& [peer, addr] : membership.member_addrs()) {
       if (peer.value == id || !reaches(NodeId{id}, peer)) continue;
-      if (const Hello hello = hello_of(peer.value); !membership.why_refused(hello)) {
-        membership.note_peer(hello);
+      if (const Hello hello = hello_of(peer.value); !membership.why_peer_is_refused(hello)) {
+        membership.on_peer_accepted(hello);
       }
     }
     for (Group* group : {&system, &data}) {
@@ -236,7 +239,7 @@ class Town {
       return;
     }
     auto next = citizen.membership.membership_proposal("c1", system.clock.now);
-    if (!next) next = citizen.changes->next_record(system.clock.now);
+    if (!next) next = citizen.changes->next_membership_record(system.clock.now);
     if (!next) return;
     records_.push_back(*next);
     citizen.membership_proposal = {};
@@ -260,7 +263,7 @@ class Town {
       CHECK((founders || follows || own_step));
     }
     if (of_system.is_leader() && at(id).membership.record()) {
-      CHECK_FALSE(at(id).membership.roles().voters.empty());
+      CHECK_FALSE(at(id).membership.desired_configuration().voters.empty());
     }
   }
 
@@ -281,7 +284,7 @@ class Town {
 
 bool Citizen::is_connected(NodeId node) const {
   return node.value <= town.system.size() && town.reaches(membership.self().node_id, node) &&
-         membership.members().contains(node);
+         membership.member_addrs().contains(node);
 }
 
 std::optional<NodeStatus> Citizen::fresh_status(NodeId node) const {
@@ -472,7 +475,7 @@ TEST_CASE("a leader that leaves hands over what it leads first, and goes", "[cha
     CHECK(town->is_settled());
     // It does not hear from its group how that ends. Its peers turn it away, and say why.
     CHECK(answered.replies.empty());
-    town->changes(node).removed();
+    town->changes(node).on_self_removed();
     CHECK(answered.only().status == CallStatus::kAccepted);
     CHECK(answered.only().reason.empty());
   }
@@ -808,7 +811,8 @@ TEST_CASE("a peer's question is answered by who was asked, and by nobody else", 
   request.admin = AdminRequest{AdminAction::kLeave, NodeId{3}, false};
   request.from = NodeId{9};
   const auto answer = [&](std::uint64_t of) {
-    return town->heard([&](ClusterChanges::Answer heard) { town->handle(of, request, heard); })
+    return town
+        ->heard([&](ClusterChanges::ReplyCallback heard) { town->handle(of, request, heard); })
         .only();
   };
   CHECK(answer(town->leader()).reason == "the request did not come from a member");
@@ -859,7 +863,8 @@ TEST_CASE("a change that was recorded is finished by whoever leads next", "[chan
     const std::uint64_t leaves = leader % 5 + 1;
     town->ask(leader, AdminAction::kLeave, leaves);
     for (int i = 0; i < ticks; ++i) town->tick();
-    const bool recorded = town->at(leader).membership.state(NodeId{leaves}) != MemberState::kActive;
+    const bool recorded =
+        town->at(leader).membership.member_state(NodeId{leaves}) != MemberState::kActive;
     town->cut_off({NodeId{leader}});
     town->run_until([&] { return town->leader() != 0 && town->data.leader() != 0; });
     town->cut_off({});

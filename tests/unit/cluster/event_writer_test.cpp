@@ -54,7 +54,7 @@ std::vector<std::vector<std::uint64_t>> table(std::string_view line, std::string
 
 // Knows nothing but the lines.
 struct Reader final : EventSink {
-  [[nodiscard]] bool wants(EventKind /*kind*/) override { return !is_busy; }
+  [[nodiscard]] bool wants_event(EventKind /*kind*/) override { return !is_busy; }
 
   void write(EventKind kind, std::string_view line) override {
     ++count[kind];
@@ -148,7 +148,7 @@ struct Reader final : EventSink {
 void check_same(const Reader& reader, const raft::Raft& raft) {
   REQUIRE(reader.term == raft.current_term().value);
   REQUIRE(reader.leader == raft.leader().value);
-  REQUIRE(reader.role == event_name(event_detail::kind_of(raft.role())));
+  REQUIRE(reader.role == event_name(event_detail::event_kind_of(raft.role())));
   REQUIRE(reader.last == raft.log().last_index().value);
   REQUIRE(reader.durable == raft.durable_index().value);
   REQUIRE(reader.committed == raft.commit_index().value);
@@ -175,7 +175,7 @@ struct Watcher final : RaftListener {
       : writer(
             node.config.id,
             [&cluster, &node] {
-              return EventWriter::Time{cluster.now * 1000, cluster.clock(node)};
+              return EventWriter::ClockReadings{cluster.now * 1000, cluster.clock(node)};
             },
             reader) {}
 
@@ -218,8 +218,8 @@ struct WatchedSolo {
 
   raft::test::Solo node;
   Reader reader;
-  EventWriter writer{NodeId{1}, [this] { return EventWriter::Time{node.now * 1000, node.now}; },
-                     reader};
+  EventWriter writer{
+      NodeId{1}, [this] { return EventWriter::ClockReadings{node.now * 1000, node.now}; }, reader};
 };
 
 // Watches all nodes of a random run.

@@ -43,7 +43,7 @@ class Channel {
   void settle() {
     for (bool busy = true; busy;) {
       for (auto& end : ends_) end->forwarding->serve_delayed_requests();
-      for (auto& end : ends_) end->forwarding->end_iteration();
+      for (auto& end : ends_) end->forwarding->flush_reads();
       group.settle();
       notice_leaders();
       busy = !wire.empty() && !holds_wire;
@@ -71,7 +71,7 @@ class Channel {
       const raft::Raft& raft = group.raft(end->self.value);
       const std::pair now(raft.leader(), raft.current_term());
       if (std::exchange(end->seen, now) == now) continue;
-      end->forwarding->leadership_changed(kFirstDataGroup);
+      end->forwarding->on_leadership_changed(kFirstDataGroup);
     }
   }
   [[nodiscard]] std::size_t requests() const { return requests_; }
@@ -95,19 +95,19 @@ class Channel {
               std::map<GroupId, Replica*>{{kFirstDataGroup, &owner.group.replica(id)}},
               owner.group.clock, kTimeoutMs, 1'000 * id, *this)) {}
     Forwarding::SendResult send_forwarded(NodeId to, Forwarded forwarded) override {
-      if (channel.unreachable.contains(to)) return Forwarding::SendResult::kNo;
+      if (channel.unreachable.contains(to)) return Forwarding::SendResult::kNotSent;
       const auto* reply = std::get_if<ForwardedReply>(&forwarded);
       if (reply != nullptr && reply->refusal == 0 && !channel.answers_fit) {
         return Forwarding::SendResult::kTooLarge;
       }
       channel.requests_ += reply == nullptr ? 1 : 0;
       channel.wire.push_back({self, to, std::move(forwarded)});
-      return Forwarding::SendResult::kYes;
+      return Forwarding::SendResult::kQueued;
     }
     Forwarding::SendResult send_rpc(NodeId to, EncodedMessage&& message) override {
       channel.rpcs_.emplace_back(
           [this, to, message] { channel.forwarding(to.value).receive(self, message); });
-      return Forwarding::SendResult::kYes;
+      return Forwarding::SendResult::kQueued;
     }
     void serve_rpc(MessageKind, GroupId, const std::string&, Waiter& waiter) override {
       channel.remote_reads.push_back(&waiter);
@@ -116,7 +116,7 @@ class Channel {
     Index propose_forwarded(GroupId, const std::string& operation, Waiter& waiter) override {
       return channel.group.replica(self.value).propose(operation, waiter);
     }
-    [[nodiscard]] bool serves_forwarded() const override { return channel.serves; }
+    [[nodiscard]] bool accepts_forwarded_requests() const override { return channel.serves; }
     [[nodiscard]] std::uint64_t leader_time_ms(GroupId) const override {
       return channel.leader_time_ms;
     }
@@ -160,11 +160,11 @@ struct Three : Channel {
 TEST_CASE("a write goes to the leader, is applied everywhere and answered once", "[forwarding]") {
   Three three;
   Recorder waiter;
-  CHECK(three.here().propose(kFirstDataGroup, "x", waiter) != 0);
-  CHECK(three.here().pending_requests() == 1);
+  CHECK(three.here().forward_write(kFirstDataGroup, "x", waiter) != 0);
+  CHECK(three.here().pending_request_count() == 1);
   three.settle();
   CHECK_THAT(waiter.only(), StartsWith("done "));
-  CHECK(three.here().pending_requests() == 0);
+  CHECK(three.here().pending_request_count() == 0);
   three.run_for(300);
   for (std::uint64_t id = 1; id <= 3; ++id) {
     CHECK(three.group.at(id).applied == std::vector<std::string>{"x"});
@@ -177,8 +177,9 @@ TEST_CASE("a write waits for room in the leader's log, but not for ever", "[forw
   Recorder small;
   Recorder reader;
   three.stall_disks(true);
-  three.here().propose(kFirstDataGroup, std::string(1000, 'x'), large);
-  three.here().read(kFirstDataGroup, three.here().propose(kFirstDataGroup, "y", small), reader);
+  three.here().forward_write(kFirstDataGroup, std::string(1000, 'x'), large);
+  three.here().request_read_index(kFirstDataGroup,
+                                  three.here().forward_write(kFirstDataGroup, "y", small), reader);
   three.run_for(100);
   CHECK((small.heard.empty() && reader.heard.empty()));
   SECTION("the log drains") {
@@ -199,7 +200,7 @@ TEST_CASE("writes arrive in the order they were asked for", "[forwarding]") {
   std::vector<std::string> expected;
   for (std::size_t i = 0; i < waiters.size(); ++i) {
     expected.push_back(std::to_string(i));
-    three.here().propose(kFirstDataGroup, expected.back(), waiters[i]);
+    three.here().forward_write(kFirstDataGroup, expected.back(), waiters[i]);
   }
   three.settle();
   CHECK(three.group.at(three.leader).applied == expected);
@@ -211,10 +212,10 @@ TEST_CASE("a read is served here once all is applied here that the leader named"
   Recorder write;
   Recorder read;
   three.group.at(three.follower).machine_stalls = true;
-  three.here().propose(kFirstDataGroup, "x", write);
+  three.here().forward_write(kFirstDataGroup, "x", write);
   three.settle();
   REQUIRE_THAT(write.only(), StartsWith("done "));
-  three.here().read(kFirstDataGroup, 0, read);
+  three.here().request_read_index(kFirstDataGroup, 0, read);
   three.run_for(300);
   CHECK(read.heard.empty());  // the leader has answered; this node's own state is behind
   CHECK(three.here().last_leader_time_ms(kFirstDataGroup) == 77);
@@ -230,9 +231,9 @@ TEST_CASE("a read sees the write before it on its connection, answered or not", 
   Recorder own;
   Recorder other;
   three.stall_disks(true);
-  const std::uint64_t id = three.here().propose(kFirstDataGroup, "x", write);
-  three.here().read(kFirstDataGroup, id, own);
-  three.here().read(kFirstDataGroup, 0, other);
+  const std::uint64_t id = three.here().forward_write(kFirstDataGroup, "x", write);
+  three.here().request_read_index(kFirstDataGroup, id, own);
+  three.here().request_read_index(kFirstDataGroup, 0, other);
   three.settle();
   CHECK(write.heard.empty());
   CHECK(own.heard.empty());
@@ -248,7 +249,7 @@ TEST_CASE("the reads of a turn share one question", "[forwarding]") {
   Three three;
   std::vector<Recorder> readers(20);
   const std::size_t before = three.requests();
-  for (Recorder& reader : readers) three.here().read(kFirstDataGroup, 0, reader);
+  for (Recorder& reader : readers) three.here().request_read_index(kFirstDataGroup, 0, reader);
   three.settle();
   CHECK(three.requests() == before + 1);
   for (const Recorder& reader : readers) CHECK(reader.only() == "readable");
@@ -258,7 +259,7 @@ TEST_CASE("without leases a forwarded read waits for a round of the leader's", "
   Three three([](raft::Config& config) { config.lease_reads = false; });
   three.group.cut_off = {NodeId{three.follower}, NodeId{three.third()}};
   Recorder read;
-  three.here().read(kFirstDataGroup, 0, read);
+  three.here().request_read_index(kFirstDataGroup, 0, read);
   three.run_for(4 * kTickMs);
   CHECK(read.heard.empty());
   three.group.cut_off.clear();
@@ -273,7 +274,7 @@ TEST_CASE("a leader that was cut off answers no forwarded read once its lease is
   while (three.group.replica(three.leader).has_lease()) three.run_for(kTickMs);
   REQUIRE(three.group.raft(three.leader).is_leader());  // it does not know yet
   Recorder read;
-  three.here().read(kFirstDataGroup, 0, read);
+  three.here().request_read_index(kFirstDataGroup, 0, read);
   three.settle();
   CHECK(read.heard.empty());
   three.run_for(2 * kElectionTimeoutMaxMs);
@@ -286,8 +287,8 @@ TEST_CASE("what the leader refuses was not appended, and is refused here", "[for
   Recorder write;
   Recorder read;
   three.serves = false;  // it is stopping
-  REQUIRE(three.here().propose(kFirstDataGroup, "x", write) != 0);
-  three.here().read(kFirstDataGroup, 0, read);
+  REQUIRE(three.here().forward_write(kFirstDataGroup, "x", write) != 0);
+  three.here().request_read_index(kFirstDataGroup, 0, read);
   three.settle();
   CHECK(write.only() == "failed");
   CHECK(write.last == Refusal::kNotLeader);
@@ -300,7 +301,7 @@ TEST_CASE("a request that was meant for another term of the same leader is refus
   Three three;
   three.holds_wire = true;
   Recorder write;
-  REQUIRE(three.here().propose(kFirstDataGroup, "x", write) != 0);
+  REQUIRE(three.here().forward_write(kFirstDataGroup, "x", write) != 0);
   Forwarded late = three.wire.front().body;
   std::get<ForwardedRequest>(late).term = three.group.raft(three.leader).current_term() - 1;
   three.wire.front().body = late;
@@ -317,15 +318,15 @@ TEST_CASE("a read sees an earlier write of its connection though the later one w
   Recorder first;
   Recorder second;
   Recorder read;
-  three.here().propose(kFirstDataGroup, "x", first);
+  three.here().forward_write(kFirstDataGroup, "x", first);
   three.settle();
   three.serves = false;
-  const std::uint64_t id = three.here().propose(kFirstDataGroup, "y", second);
+  const std::uint64_t id = three.here().forward_write(kFirstDataGroup, "y", second);
   three.settle();
   three.serves = true;
   REQUIRE(second.last == Refusal::kNotLeader);
   REQUIRE(first.heard.empty());
-  three.here().read(kFirstDataGroup, id, read);
+  three.here().request_read_index(kFirstDataGroup, id, read);
   three.settle();
   CHECK(read.heard.empty());
   three.stall_disks(false);
@@ -339,7 +340,7 @@ TEST_CASE("a leader that steps down says of what it appended that nobody knows",
   Three three;
   three.stall_disks(true);
   Recorder write;
-  three.here().propose(kFirstDataGroup, "x", write);
+  three.here().forward_write(kFirstDataGroup, "x", write);
   three.settle();
   three.group.cut_off = {NodeId{three.leader}};  // of Raft's messages; its answer comes through
   three.run_for(2 * kElectionTimeoutMaxMs);
@@ -350,7 +351,7 @@ TEST_CASE("a leader that steps down says of what it appended that nobody knows",
 TEST_CASE("the time that a leader told is forgotten with it", "[forwarding]") {
   Three three;
   Recorder read;
-  three.here().read(kFirstDataGroup, 0, read);
+  three.here().request_read_index(kFirstDataGroup, 0, read);
   three.settle();
   CHECK(three.here().last_leader_time_ms(kFirstDataGroup) == 77);
   three.group.cut_off = {NodeId{three.leader}};
@@ -363,32 +364,32 @@ TEST_CASE("no leader, no stream to it, too much that waits: refused at once, and
   Three three;
   Recorder nowhere;
   three.unreachable = {NodeId{three.leader}};
-  CHECK(three.here().propose(kFirstDataGroup, "x", nowhere) == 0);
+  CHECK(three.here().forward_write(kFirstDataGroup, "x", nowhere) == 0);
   CHECK(nowhere.last == Refusal::kNotLeader);
   Recorder read;
-  three.here().read(kFirstDataGroup, 0, read);
+  three.here().request_read_index(kFirstDataGroup, 0, read);
   three.settle();
   CHECK(read.last == Refusal::kNotLeader);
   three.unreachable.clear();
 
   Recorder large;
   three.holds_wire = true;
-  REQUIRE(three.here().propose(kFirstDataGroup, std::string(Forwarding::kMaxPendingSizeBytes, 'x'),
-                               large) != 0);
+  REQUIRE(three.here().forward_write(
+              kFirstDataGroup, std::string(Forwarding::kMaxPendingSizeBytes, 'x'), large) != 0);
   Recorder more;
-  CHECK(three.here().propose(kFirstDataGroup, "y", more) == 0);
+  CHECK(three.here().forward_write(kFirstDataGroup, "y", more) == 0);
   CHECK(more.last == Refusal::kBusy);
   three.holds_wire = false;
   three.settle();
   CHECK_THAT(large.only(), StartsWith("done "));
   Recorder after;
-  CHECK(three.here().propose(kFirstDataGroup, "y", after) != 0);
+  CHECK(three.here().forward_write(kFirstDataGroup, "y", after) != 0);
   three.settle();
 
   Recorder leaderless;
   three.group.cut_off = {NodeId{three.follower}};
   three.run_for(3 * kElectionTimeoutMaxMs);
-  CHECK(three.here().propose(kFirstDataGroup, "z", leaderless) == 0);
+  CHECK(three.here().forward_write(kFirstDataGroup, "z", leaderless) == 0);
   CHECK(leaderless.last == Refusal::kNoQuorum);
 }
 
@@ -398,12 +399,12 @@ TEST_CASE("the stream to the leader breaks: of a write nobody knows, a read has 
   three.holds_wire = true;
   Recorder write;
   Recorder read;
-  three.here().propose(kFirstDataGroup, "x", write);
-  three.here().read(kFirstDataGroup, 0, read);
+  three.here().forward_write(kFirstDataGroup, "x", write);
+  three.here().request_read_index(kFirstDataGroup, 0, read);
   three.settle();
-  three.here().peer_down(NodeId{three.third()});
+  three.here().on_peer_down(NodeId{three.third()});
   CHECK(write.heard.empty());  // that was another one
-  three.here().peer_down(NodeId{three.leader});
+  three.here().on_peer_down(NodeId{three.leader});
   CHECK(write.only() == "failed");
   CHECK(write.last == Refusal::kUnknown);
   CHECK(read.last == Refusal::kNotLeader);
@@ -419,21 +420,21 @@ TEST_CASE("who waits for a leader that says nothing hears in time", "[forwarding
   three.holds_wire = true;
   Recorder write;
   Recorder read;
-  three.here().propose(kFirstDataGroup, "x", write);
-  three.here().read(kFirstDataGroup, 0, read);
+  three.here().forward_write(kFirstDataGroup, "x", write);
+  three.here().request_read_index(kFirstDataGroup, 0, read);
   three.run_for(kTimeoutMs - kTickMs);
   CHECK(write.heard.empty());
   three.run_for(2 * kTickMs);
   CHECK(write.last == Refusal::kTimeout);
   CHECK(read.last == Refusal::kTimeout);
-  CHECK(three.here().pending_requests() == 0);
+  CHECK(three.here().pending_request_count() == 0);
 }
 
 TEST_CASE("once another leads, nobody waits long for the one before", "[forwarding]") {
   Three three;
   three.holds_wire = true;
   Recorder write;
-  three.here().propose(kFirstDataGroup, "x", write);
+  three.here().forward_write(kFirstDataGroup, "x", write);
   three.group.cut_off = {NodeId{three.leader}};
   three.group.elect();
   three.notice_leaders();
@@ -447,7 +448,7 @@ TEST_CASE("an answer too large for the channel is said to be", "[forwarding]") {
   Three three;
   three.answers_fit = false;
   Recorder waiter;
-  three.here().propose(kFirstDataGroup, "x", waiter);
+  three.here().forward_write(kFirstDataGroup, "x", waiter);
   three.settle();
   CHECK(waiter.last == Refusal::kReplyTooLarge);
   CHECK(three.group.at(three.leader).applied == std::vector<std::string>{"x"});
@@ -459,7 +460,7 @@ TEST_CASE("an answer is taken from the node that was asked, and makes sense, or 
   three.holds_wire = true;
   Recorder waiter;
   ForwardedReply reply;
-  reply.id = three.here().propose(kFirstDataGroup, "x", waiter);
+  reply.id = three.here().forward_write(kFirstDataGroup, "x", waiter);
   three.here().receive(NodeId{three.follower}, reply);
   CHECK(waiter.heard.empty());
   reply.outcome = 99;  // of a newer version
@@ -467,7 +468,7 @@ TEST_CASE("an answer is taken from the node that was asked, and makes sense, or 
   CHECK(waiter.last == Refusal::kUnknown);
   Recorder second;
   reply = {};
-  reply.id = three.here().propose(kFirstDataGroup, "x", second);
+  reply.id = three.here().forward_write(kFirstDataGroup, "x", second);
   reply.refusal = 99;
   three.here().receive(NodeId{three.leader}, reply);
   CHECK(second.last == Refusal::kUnknown);
@@ -480,10 +481,10 @@ TEST_CASE("who hears of a failure may ask again at once", "[forwarding]") {
   three.holds_wire = true;
   Recorder write;
   Recorder again;
-  write.then = [&] { three.here().propose(kFirstDataGroup, "again", again); };
-  three.here().propose(kFirstDataGroup, "x", write);
+  write.then = [&] { three.here().forward_write(kFirstDataGroup, "again", again); };
+  three.here().forward_write(kFirstDataGroup, "x", write);
   three.wire.clear();  // lost
-  three.here().peer_down(NodeId{three.leader});
+  three.here().on_peer_down(NodeId{three.leader});
   CHECK(write.last == Refusal::kUnknown);
   CHECK(again.heard.empty());
   three.holds_wire = false;
@@ -496,12 +497,12 @@ TEST_CASE("a node that can promise nothing more says so to all who wait", "[forw
   three.holds_wire = true;
   Recorder write;
   Recorder read;
-  three.here().propose(kFirstDataGroup, "x", write);
-  three.here().read(kFirstDataGroup, 0, read);
-  three.here().abandon();
+  three.here().forward_write(kFirstDataGroup, "x", write);
+  three.here().request_read_index(kFirstDataGroup, 0, read);
+  three.here().fail_all_requests();
   CHECK(write.last == Refusal::kUnknown);
   CHECK(read.last == Refusal::kStorage);
-  CHECK(three.here().pending_requests() == 0);
+  CHECK(three.here().pending_request_count() == 0);
 }
 
 TEST_CASE("a remote read does not overtake the write before it", "[forwarding]") {
@@ -509,7 +510,8 @@ TEST_CASE("a remote read does not overtake the write before it", "[forwarding]")
   CallbackWaiters waiters;
   Forwarding& follower = three.forwarding(three.follower);
   three.holds_wire = true;
-  const std::uint64_t id = follower.propose(kFirstDataGroup, "write", waiters.add([](auto) {}));
+  const std::uint64_t id =
+      follower.forward_write(kFirstDataGroup, "write", waiters.add([](auto) {}));
   follower.read_remotely(kFirstDataGroup, id, "read", waiters.add([](auto) {}));
   three.run_for(100);
   CHECK(three.remote_reads.empty());
@@ -528,7 +530,7 @@ TEST_CASE("a leader runs few remote reads at a time, and none while its replies 
   three.run_for(100);
   REQUIRE(three.remote_reads.size() == 4);
   three.has_room = false;
-  for (Waiter* read : std::exchange(three.remote_reads, {})) read->done({});
+  for (Waiter* read : std::exchange(three.remote_reads, {})) read->on_done({});
   three.run_for(100);
   CHECK(three.remote_reads.empty());
   three.has_room = true;
@@ -540,10 +542,10 @@ TEST_CASE("writes that wait for one group leave room for the others", "[forwardi
   Three three;
   CallbackWaiters waiters;
   Forwarding& follower = three.forwarding(three.follower);
-  follower.propose(kFirstDataGroup, std::string(Forwarding::kMaxPendingSizeBytes, 'x'),
-                   waiters.add([](auto) {}));
-  CHECK(follower.is_full(kFirstDataGroup));
-  CHECK_FALSE(follower.is_full(GroupId{2}));
+  follower.forward_write(kFirstDataGroup, std::string(Forwarding::kMaxPendingSizeBytes, 'x'),
+                         waiters.add([](auto) {}));
+  CHECK(follower.should_delay_writes(kFirstDataGroup));
+  CHECK_FALSE(follower.should_delay_writes(GroupId{2}));
 }
 
 TEST_CASE("a call for a backup fails if its node refuses it or goes down", "[forwarding]") {
@@ -554,7 +556,7 @@ TEST_CASE("a call for a backup fails if its node refuses it or goes down", "[for
   Waiter& waiter = waiters.add([&](const Outcome* outcome) { has_failed = outcome == nullptr; });
   three.here().send_backup_request(NodeId{three.third()}, "step", kTimeoutMs, waiter);
   three.settle();
-  if (three.serves) three.here().peer_down(NodeId{three.third()});
+  if (three.serves) three.here().on_peer_down(NodeId{three.third()});
   CHECK(has_failed);
 }
 

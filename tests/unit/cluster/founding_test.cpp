@@ -26,9 +26,9 @@ StoredFoundingState past(const Origin& origin) { return {origin, {}, {}, true}; 
 }  // namespace
 
 TEST_CASE("a new node founds a cluster, alone or with others, or joins one", "[founding]") {
-  CHECK(first_origin(settings()) == Origin{{{{1}, "a:7379"}}, {}});
-  CHECK(first_origin(settings(kThree)) == kFounder);
-  CHECK(first_origin(settings({}, "b:7379")) == kJoiner);
+  CHECK(origin_from_settings(settings()) == Origin{{{{1}, "a:7379"}}, {}});
+  CHECK(origin_from_settings(settings(kThree)) == kFounder);
+  CHECK(origin_from_settings(settings({}, "b:7379")) == kJoiner);
 }
 
 TEST_CASE("with auto_join, a recovered node must be among those that empty nodes ask",
@@ -77,7 +77,7 @@ TEST_CASE("a node alone may get another address, one that joins may ask another 
 }
 
 TEST_CASE("a directory whose upgrade to 1.0 has failed is refused", "[founding]") {
-  CHECK(resolve_origin(past({}), settings(kThree)).error().text == kDataIsTooOld);
+  CHECK(resolve_origin(past({}), settings(kThree)).error().text == kDataTooOldError);
 }
 
 }  // namespace seshat::founding_test

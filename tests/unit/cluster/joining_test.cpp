@@ -24,7 +24,7 @@ class Town {
     hello_.addr = "node-4:7379";
   }
 
-  Joining::SendRpc ask() {
+  ClusterJoiner::SendRpc ask() {
     return [this](const std::string& addr, CallRequest request,
                   std::function<void(Result<CallReply>)> answer) {
       asked.push_back(addr);
@@ -35,8 +35,8 @@ class Town {
       answer(found->second);
     };
   }
-  void tick(Joining& joining) { joining.tick(now_ms, hello_); }
-  void run_for(Joining& joining, std::uint64_t ms) {
+  void tick(ClusterJoiner& joining) { joining.tick(now_ms, hello_); }
+  void run_for(ClusterJoiner& joining, std::uint64_t ms) {
     for (const std::uint64_t end = now_ms + ms; now_ms < end; now_ms += 25) tick(joining);
   }
   void answer_later() { answers_ = false; }
@@ -72,12 +72,12 @@ CallReply welcome() {
 TEST_CASE("a node says who it is, and is let in by the leader", "[joining]") {
   Town town;
   town.says["a"] = welcome();
-  Joining joining("a", town.ask());
+  ClusterJoiner joining("a", town.ask());
   CHECK_FALSE(joining.membership());
   town.tick(joining);
   REQUIRE(joining.membership());
   CHECK(joining.membership()->cluster_id == "c1");
-  CHECK_FALSE(joining.failure());
+  CHECK_FALSE(joining.fatal_error());
   REQUIRE(town.requests.size() == 1);
   CHECK(town.requests[0].from == NodeId{4});
   REQUIRE(town.requests[0].join);
@@ -90,7 +90,7 @@ TEST_CASE("who does not lead says who does, and that one is asked at once", "[jo
   Town town;
   town.says["a"] = says(CallStatus::kNotLeader, "node 2 leads", "b");
   town.says["b"] = welcome();
-  Joining joining("a", town.ask());
+  ClusterJoiner joining("a", town.ask());
   town.tick(joining);
   CHECK(joining.membership());
   CHECK(town.asked == std::vector<std::string>{"a", "b"});
@@ -98,16 +98,16 @@ TEST_CASE("who does not lead says who does, and that one is asked at once", "[jo
 
 TEST_CASE("five attempts, two seconds apart, then a clear error", "[joining]") {
   Town town;
-  Joining joining("a", town.ask());
+  ClusterJoiner joining("a", town.ask());
   std::vector<std::uint64_t> asked_at;
-  for (; !joining.failure() && town.now_ms < 60'000; town.now_ms += 25) {
+  for (; !joining.fatal_error() && town.now_ms < 60'000; town.now_ms += 25) {
     const std::size_t before = town.asked.size();
     town.tick(joining);
     if (town.asked.size() > before) asked_at.push_back(town.now_ms);
   }
   CHECK(asked_at == std::vector<std::uint64_t>{1'000, 3'000, 5'000, 7'000, 9'000});
-  REQUIRE(joining.failure());
-  CHECK(*joining.failure() ==
+  REQUIRE(joining.fatal_error());
+  CHECK(*joining.fatal_error() ==
         "this node could not join the cluster, after 5 attempts at a: a can't be reached. Check "
         "that a member listens there (its --internal-addr), and that the cluster has a leader "
         "(seshat status)");
@@ -118,7 +118,7 @@ TEST_CASE("five attempts, two seconds apart, then a clear error", "[joining]") {
 TEST_CASE("each attempt asks all addresses that were ever heard", "[joining]") {
   Town town;
   town.says["a"] = says(CallStatus::kNotLeader, "node 2 leads", "b");  // which is down
-  Joining joining("a", town.ask());
+  ClusterJoiner joining("a", town.ask());
   town.tick(joining);
   CHECK(town.asked == std::vector<std::string>{"a", "b", "b"});  // the leader, then what is known
   town.says.erase("a");
@@ -134,38 +134,38 @@ TEST_CASE("two nodes that each name the other don't keep it busy", "[joining]") 
   Town town;
   town.says["a"] = says(CallStatus::kNotLeader, "node 2 leads", "b");
   town.says["b"] = says(CallStatus::kNotLeader, "node 1 leads", "a");
-  Joining joining("a", town.ask());
+  ClusterJoiner joining("a", town.ask());
   town.tick(joining);
   CHECK(town.asked.size() <= 6);
-  CHECK_FALSE(joining.failure());
+  CHECK_FALSE(joining.fatal_error());
   town.asked.clear();
   town.tick(joining);
   CHECK(town.asked.empty());  // two seconds have to pass
   town.run_for(joining, 10'000);
-  REQUIRE(joining.failure());
-  CHECK_THAT(*joining.failure(), ContainsSubstring("after 5 attempts at a, b: "));
-  CHECK_THAT(*joining.failure(), ContainsSubstring("leads"));
+  REQUIRE(joining.fatal_error());
+  CHECK_THAT(*joining.fatal_error(), ContainsSubstring("after 5 attempts at a, b: "));
+  CHECK_THAT(*joining.fatal_error(), ContainsSubstring("leads"));
 }
 
 TEST_CASE("a cluster that is not ready is asked again", "[joining]") {
   Town town;
   town.says["a"] = says(CallStatus::kNotReady, "the cluster is still being founded");
-  Joining joining("a", town.ask());
+  ClusterJoiner joining("a", town.ask());
   town.run_for(joining, 4'000);
   CHECK(town.asked.size() == 2);
   town.says["a"] = welcome();
   town.run_for(joining, 2'000);
   CHECK(joining.membership());
-  CHECK_FALSE(joining.failure());
+  CHECK_FALSE(joining.fatal_error());
 }
 
 TEST_CASE("no leader at present is no reason to give up", "[joining]") {
   Town town;
   town.says["a"] = says(CallStatus::kNotLeader, "the cluster has no leader now");
-  Joining joining("a", town.ask());
+  ClusterJoiner joining("a", town.ask());
   town.tick(joining);
   CHECK(town.asked == std::vector<std::string>{"a"});
-  CHECK_FALSE(joining.failure());
+  CHECK_FALSE(joining.fatal_error());
 }
 
 TEST_CASE("what asking again would not mend ends it at once", "[joining]") {
@@ -173,10 +173,10 @@ TEST_CASE("what asking again would not mend ends it at once", "[joining]") {
        {CallStatus::kDuplicateId, CallStatus::kWrongCluster, CallStatus::kRefused}) {
     Town town;
     town.says["a"] = says(status, "use another node.id");
-    Joining joining("a", town.ask());
+    ClusterJoiner joining("a", town.ask());
     town.tick(joining);
-    REQUIRE(joining.failure());
-    CHECK(*joining.failure() == "the cluster refused this node: use another node.id");
+    REQUIRE(joining.fatal_error());
+    CHECK(*joining.fatal_error() == "the cluster refused this node: use another node.id");
     town.run_for(joining, 20'000);
     CHECK(town.asked.size() == 1);
   }
@@ -185,20 +185,20 @@ TEST_CASE("what asking again would not mend ends it at once", "[joining]") {
 TEST_CASE("a welcome without the members is of no use", "[joining]") {
   Town town;
   town.says["a"] = says(CallStatus::kAccepted);
-  Joining joining("a", town.ask());
+  ClusterJoiner joining("a", town.ask());
   town.tick(joining);
   CHECK_FALSE(joining.membership());
-  REQUIRE(joining.failure());
-  CHECK_THAT(*joining.failure(), ContainsSubstring("did not send the list of members"));
+  REQUIRE(joining.fatal_error());
+  CHECK_THAT(*joining.fatal_error(), ContainsSubstring("did not send the list of members"));
 }
 
 TEST_CASE("one question at a time, however long its answer takes", "[joining]") {
   Town town;
   town.answer_later();
-  Joining joining("a", town.ask());
+  ClusterJoiner joining("a", town.ask());
   town.run_for(joining, 60'000);
   REQUIRE(town.waiting.size() == 1);
-  CHECK_FALSE(joining.failure());
+  CHECK_FALSE(joining.fatal_error());
   town.waiting.front()(welcome());
   CHECK(joining.membership());
 }

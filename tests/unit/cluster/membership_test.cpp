@@ -27,8 +27,8 @@ Addresses addresses(std::uint64_t size = 3) {
   return addresses;
 }
 
-Membership::Self self_of(std::uint64_t id, std::uint64_t incarnation = 0) {
-  Membership::Self self;
+Membership::LocalNodeInfo self_of(std::uint64_t id, std::uint64_t incarnation = 0) {
+  Membership::LocalNodeInfo self;
   self.node_id = NodeId{id};
   self.incarnation = incarnation != 0 ? incarnation : 100 + id;
   self.client_addr = "node-" + std::to_string(id) + ":6379";
@@ -42,7 +42,7 @@ Membership node(std::uint64_t id, std::uint64_t incarnation = 0) {
 
 // What a node says that has no log and no vote.
 Hello hello_of(std::uint64_t id, std::uint64_t incarnation = 0) {
-  return node(id, incarnation).hello(true, false);
+  return node(id, incarnation).make_hello(true, false);
 }
 
 // A record that knows these nodes; the others' incarnations are 0, never heard from.
@@ -74,17 +74,17 @@ ClusterMembership with_states(const std::map<std::uint64_t, MemberState>& states
     info.addr = "node-" + std::to_string(id) + ":7379";
     info.client_addr = "node-" + std::to_string(id) + ":6379";
     info.state = state;
-    info.max_record_version = kRecordVersion;
-    info.capabilities = kOwnCapabilities;
+    info.max_record_version = kNewestRecordVersion;
+    info.capabilities = kThisBuildCapabilities;
   }
   return record;
 }
 
 // What a node says of itself that has no founders.
 Hello joiner(std::uint64_t id, std::uint64_t incarnation = 0) {
-  Membership::Self self = self_of(id, incarnation);
+  Membership::LocalNodeInfo self = self_of(id, incarnation);
   self.addr = "node-" + std::to_string(id) + ":7379";
-  return Membership(self, {}).hello(true, false);
+  return Membership(self, {}).make_hello(true, false);
 }
 
 TEST_CASE("the cluster's version rises only when all members are connected and accept it",
@@ -92,22 +92,23 @@ TEST_CASE("the cluster's version rises only when all members are connected and a
   Membership one = node(1);
   one.set_record(record_of({1, 2, 3}));
   const auto all = [](NodeId) { return true; };
-  one.note_peer(hello_of(2));
+  one.on_peer_accepted(hello_of(2));
   CHECK_FALSE(one.upgraded_record(all));  // node 3 is unknown
   Hello old = hello_of(3);
-  old.max_record_version = record_version_in(ClusterVersion::k1_0);
+  old.max_record_version = record_format_version(ClusterVersion::k1_0);
   Hello holding = hello_of(3);
   holding.holds_version = true;
   for (const Hello& hello : {old, holding}) {
-    CHECK_FALSE(one.why_refused(hello));
-    one.note_peer(hello);
+    CHECK_FALSE(one.why_peer_is_refused(hello));
+    one.on_peer_accepted(hello);
     CHECK_FALSE(one.upgraded_record(all));
   }
-  one.note_peer(hello_of(3));
+  one.on_peer_accepted(hello_of(3));
   CHECK_FALSE(one.upgraded_record([](NodeId id) { return id != NodeId{3}; }));
   one.set_record(one.upgraded_record(all).value());
   CHECK(one.cluster_version() == ClusterVersion::kNewest);
-  CHECK_THAT(one.why_refused(old).value(), ContainsSubstring("older than the cluster's version"));
+  CHECK_THAT(one.why_peer_is_refused(old).value(),
+             ContainsSubstring("older than the cluster's version"));
 }
 
 // ---- A small cluster: what node.hpp does with Membership, with elections in one step ------------
@@ -134,7 +135,7 @@ class Town {
   void start(std::uint64_t id) {
     Founder& founder = at(id);
     if (founder.incarnation == 0) founder.incarnation = next_incarnation_++;
-    Membership::Self self = self_of(id, founder.incarnation);
+    Membership::LocalNodeInfo self = self_of(id, founder.incarnation);
     self.started_empty = founder.log == 0 && founder.vote == 0;
     founder.membership = std::make_unique<Membership>(self, addresses(size_));
     founder.has_voted = false;
@@ -158,7 +159,8 @@ class Town {
   }
   bool connected(std::uint64_t a, std::uint64_t b) {
     if (!up(a) || !up(b)) return false;
-    return !at(a).membership->why_refused(hello(b)) && !at(b).membership->why_refused(hello(a));
+    return !at(a).membership->why_peer_is_refused(hello(b)) &&
+           !at(b).membership->why_peer_is_refused(hello(a));
   }
 
   // `id` asks everyone it reaches; whoever answers keeps its vote on disk.
@@ -219,12 +221,13 @@ class Town {
  private:
   Hello hello(std::uint64_t id) {
     const Founder& founder = at(id);
-    return founder.membership->hello(founder.log == 0, founder.vote != 0 && founder.vote != id);
+    return founder.membership->make_hello(founder.log == 0,
+                                          founder.vote != 0 && founder.vote != id);
   }
   void connect(std::uint64_t a, std::uint64_t b) {
     if (a == b || !connected(a, b)) return;
-    at(a).membership->note_peer(hello(b));
-    at(b).membership->note_peer(hello(a));
+    at(a).membership->on_peer_accepted(hello(b));
+    at(b).membership->on_peer_accepted(hello(a));
   }
   bool vote(std::uint64_t id, std::uint64_t candidate, std::uint64_t term) {
     Founder& voter = at(id);
@@ -256,35 +259,36 @@ Town founded() {
 // ---- Handshakes ---------------------------------------------------------------------------------
 
 TEST_CASE("founders with the same list welcome each other", "[membership]") {
-  CHECK_FALSE(node(1).why_refused(hello_of(2)));
-  CHECK_FALSE(node(1).why_refused(hello_of(3)));
+  CHECK_FALSE(node(1).why_peer_is_refused(hello_of(2)));
+  CHECK_FALSE(node(1).why_peer_is_refused(hello_of(3)));
 }
 
 TEST_CASE("a handshake says who a node is", "[membership]") {
-  const Hello hello = node(2).hello(true, false);
-  CHECK(hello.max_protocol_version == kProtocolVersion);
+  const Hello hello = node(2).make_hello(true, false);
+  CHECK(hello.max_protocol_version == kMaxProtocolVersion);
   CHECK(hello.node_id == NodeId{2});
   CHECK(hello.incarnation == 102);
   CHECK(hello.client_addr == "node-2:6379");
   CHECK(hello.cluster_id.empty());
   CHECK(hello.empty);
-  CHECK_FALSE(node(2).hello(false, false).empty);
-  CHECK_FALSE(node(2).hello(true, true).empty);
+  CHECK_FALSE(node(2).make_hello(false, false).empty);
+  CHECK_FALSE(node(2).make_hello(true, true).empty);
 }
 
 TEST_CASE("what is wrong with a peer is said, and what to do", "[membership]") {
   Hello other_protocol = hello_of(2);
   other_protocol.min_protocol_version = 9;
   other_protocol.max_protocol_version = 9;
-  CHECK_THAT(*node(1).why_refused(other_protocol),
+  CHECK_THAT(*node(1).why_peer_is_refused(other_protocol),
              StartsWith("node 2 speaks peer protocol 9 to 9, this node 6 to 7"));
   other_protocol.min_protocol_version = other_protocol.max_protocol_version = 2;
-  CHECK_THAT(*node(1).why_refused(other_protocol), EndsWith("at most one release apart"));
-  CHECK_THAT(*node(1).why_refused(hello_of(1, 7)), StartsWith("node 1 has the same node.id"));
-  CHECK_THAT(*node(1).why_refused(hello_of(4)),
+  CHECK_THAT(*node(1).why_peer_is_refused(other_protocol), EndsWith("at most one release apart"));
+  CHECK_THAT(*node(1).why_peer_is_refused(hello_of(1, 7)),
+             StartsWith("node 1 has the same node.id"));
+  CHECK_THAT(*node(1).why_peer_is_refused(hello_of(4)),
              StartsWith("node 4 is not a member of this cluster"));
   const Membership stranger(self_of(2), addresses(5));
-  CHECK_THAT(*node(1).why_refused(stranger.hello(true, false)),
+  CHECK_THAT(*node(1).why_peer_is_refused(stranger.make_hello(true, false)),
              StartsWith("node 2 has other cluster.initial_members"));
 }
 
@@ -296,30 +300,30 @@ TEST_CASE("a late founder believes members that it never heard of once a founder
   record.members[NodeId{4}].id = NodeId{4};
   record.members[NodeId{4}].addr = "node-4:7379";
   with_new_member.set_record(record);
-  CHECK(late.why_refused(with_new_member.hello(false, false)));
+  CHECK(late.why_peer_is_refused(with_new_member.make_hello(false, false)));
   Hello founder = hello_of(1);
   founder.cluster_id = "c2";
-  late.note_peer(founder);
-  CHECK(late.why_refused(with_new_member.hello(false, false)));
+  late.on_peer_accepted(founder);
+  CHECK(late.why_peer_is_refused(with_new_member.make_hello(false, false)));
   founder.cluster_id = "c1";
-  late.note_peer(founder);
-  CHECK_FALSE(late.why_refused(with_new_member.hello(false, false)));
+  late.on_peer_accepted(founder);
+  CHECK_FALSE(late.why_peer_is_refused(with_new_member.make_hello(false, false)));
 }
 
 TEST_CASE("nobody joins while a member was never heard from, and that is said", "[membership]") {
   Membership leader = node(1);
   Membership joins(self_of(4), addresses(4));
-  Hello hello = joins.hello(true, false);
+  Hello hello = joins.make_hello(true, false);
   hello.addr = "node-4:7379";
   ClusterMembership record = record_of({1, 2});
   for (auto& [id, info] : record.members) info.max_record_version = info.incarnation != 0 ? 2 : 0;
   leader.set_record(record);
-  CHECK(leader.answer_join(hello).status == CallStatus::kNotReady);
-  CHECK(leader.answer_join(hello).reason ==
+  CHECK(leader.make_join_reply(hello).status == CallStatus::kNotReady);
+  CHECK(leader.make_join_reply(hello).reason ==
         "node 3 has never been seen: start it, or remove it (seshat leave 3)");
   record.members[NodeId{3}].state = MemberState::kLeaving;
   leader.set_record(record);
-  CHECK(leader.answer_join(hello).status == CallStatus::kAccepted);
+  CHECK(leader.make_join_reply(hello).status == CallStatus::kAccepted);
 }
 
 TEST_CASE("nodes of two clusters do not talk, whatever their lists say", "[membership]") {
@@ -327,12 +331,12 @@ TEST_CASE("nodes of two clusters do not talk, whatever their lists say", "[membe
   ours.set_record(record_of({1, 2}));
   Hello theirs = hello_of(2);
   theirs.cluster_id = "c2";
-  CHECK(*ours.why_refused(theirs) ==
+  CHECK(*ours.why_peer_is_refused(theirs) ==
         "node 2 belongs to cluster c2, this node to cluster c1: check addresses and data "
         "directories");
   theirs.cluster_id = "c1";
   theirs.members_hash = 0;  // the lists may have changed since
-  CHECK_FALSE(ours.why_refused(theirs));
+  CHECK_FALSE(ours.why_peer_is_refused(theirs));
 }
 
 TEST_CASE("after a recovery, nodes of the old cluster are refused and told why", "[membership]") {
@@ -348,56 +352,57 @@ TEST_CASE("after a recovery, nodes of the old cluster are refused and told why",
   const std::string why =
       "node 2 has the data of cluster old, which lost its majority and was "
       "replaced by this cluster (seshat recover)";
-  CHECK_THAT(survivor.why_refused(old).value_or(""), StartsWith(why));
+  CHECK_THAT(survivor.why_peer_is_refused(old).value_or(""), StartsWith(why));
   CHECK_FALSE(survivor.was_removed(old));
-  CHECK(survivor.answer_join(old).status == CallStatus::kWrongCluster);
+  CHECK(survivor.make_join_reply(old).status == CallStatus::kWrongCluster);
 
   // Also if a new node uses the old id by now.
   record.members[NodeId{2}] = {.id = NodeId{2}, .incarnation = 7, .addr = "node-2:7379"};
   survivor.set_record(record);
-  CHECK_THAT(survivor.why_refused(old).value_or(""), StartsWith(why));
+  CHECK_THAT(survivor.why_peer_is_refused(old).value_or(""), StartsWith(why));
 }
 
 TEST_CASE("a recorded id with another incarnation is turned away (class 11)", "[membership]") {
   Membership leader = node(1);
   leader.set_record(record_of({1, 2}));
-  CHECK_FALSE(leader.why_refused(hello_of(2)));
-  CHECK_THAT(*leader.why_refused(hello_of(2, 999)), ContainsSubstring("it was wiped or replaced"));
-  CHECK_THAT(*leader.why_refused(hello_of(2, 999)),
+  CHECK_FALSE(leader.why_peer_is_refused(hello_of(2)));
+  CHECK_THAT(*leader.why_peer_is_refused(hello_of(2, 999)),
+             ContainsSubstring("it was wiped or replaced"));
+  CHECK_THAT(*leader.why_peer_is_refused(hello_of(2, 999)),
              ContainsSubstring("put its old data directory back"));
-  CHECK_FALSE(
-      leader.why_refused(hello_of(3, 999)));  // never heard from: any incarnation is its first
+  CHECK_FALSE(leader.why_peer_is_refused(
+      hello_of(3, 999)));  // never heard from: any incarnation is its first
 }
 
 TEST_CASE("before there is a record, the incarnation seen first counts", "[membership]") {
   Membership one = node(1);
-  one.note_peer(hello_of(2));
-  CHECK_FALSE(one.why_refused(hello_of(2)));
-  CHECK(one.why_refused(hello_of(2, 999)));
+  one.on_peer_accepted(hello_of(2));
+  CHECK_FALSE(one.why_peer_is_refused(hello_of(2)));
+  CHECK(one.why_peer_is_refused(hello_of(2, 999)));
   one.forget_peer(NodeId{2});
-  CHECK_FALSE(one.why_refused(hello_of(2, 999)));
+  CHECK_FALSE(one.why_peer_is_refused(hello_of(2, 999)));
 }
 
 TEST_CASE("what was said before a disk was lost is not taken for what its successor says",
           "[membership]") {
   Membership one = node(1);
   const Hello old = hello_of(2);
-  CHECK_FALSE(one.is_peer(NodeId{2}, old.incarnation));
-  one.note_peer(old);
-  CHECK(one.is_peer(NodeId{2}, old.incarnation));
-  CHECK_FALSE(one.is_peer(NodeId{3}, old.incarnation));
+  CHECK_FALSE(one.has_peer_incarnation(NodeId{2}, old.incarnation));
+  one.on_peer_accepted(old);
+  CHECK(one.has_peer_incarnation(NodeId{2}, old.incarnation));
+  CHECK_FALSE(one.has_peer_incarnation(NodeId{3}, old.incarnation));
   one.forget_peer(NodeId{2});  // the record says that it is another one now
-  CHECK_FALSE(one.is_peer(NodeId{2}, old.incarnation));
-  one.note_peer(hello_of(2, 999));
-  CHECK_FALSE(one.is_peer(NodeId{2}, old.incarnation));
-  CHECK(one.is_peer(NodeId{2}, 999));
+  CHECK_FALSE(one.has_peer_incarnation(NodeId{2}, old.incarnation));
+  one.on_peer_accepted(hello_of(2, 999));
+  CHECK_FALSE(one.has_peer_incarnation(NodeId{2}, old.incarnation));
+  CHECK(one.has_peer_incarnation(NodeId{2}, 999));
 }
 
 // ---- What the leader records --------------------------------------------------------------------
 
 TEST_CASE("the first leader draws the cluster id and records whom it has heard", "[membership]") {
   Membership leader = node(1);
-  leader.note_peer(hello_of(2));
+  leader.on_peer_accepted(hello_of(2));
   const auto record = leader.membership_proposal("fresh", 77);
   REQUIRE(record);
   CHECK(record->cluster_id == "fresh");
@@ -413,7 +418,7 @@ TEST_CASE("the first leader draws the cluster id and records whom it has heard",
 
 TEST_CASE("a record that is as it should be is left alone", "[membership]") {
   Membership leader = node(1);
-  leader.note_peer(hello_of(2));
+  leader.on_peer_accepted(hello_of(2));
   leader.set_record(*leader.membership_proposal("fresh", 77));
   CHECK(leader.cluster_id() == "fresh");
   CHECK_FALSE(leader.membership_proposal("another", 99));
@@ -423,7 +428,7 @@ TEST_CASE("a late founder and a moved client address are recorded, on the record
           "[membership]") {
   Membership leader = node(1);
   leader.set_record(*leader.membership_proposal("fresh", 77));
-  leader.note_peer(hello_of(3));
+  leader.on_peer_accepted(hello_of(3));
   auto record = leader.membership_proposal("another", 99);
   REQUIRE(record);
   CHECK(record->cluster_id == "fresh");
@@ -435,7 +440,7 @@ TEST_CASE("a late founder and a moved client address are recorded, on the record
   moved.client_addr = "elsewhere:6379";
   moved.client_tls_port = 6380;
   moved.http_addr = "elsewhere:9090";
-  leader.note_peer(moved);
+  leader.on_peer_accepted(moved);
   record = leader.membership_proposal("another", 99);
   REQUIRE(record);
   CHECK(record->members.at(NodeId{3}).client_addr == "elsewhere:6379");
@@ -446,7 +451,7 @@ TEST_CASE("a late founder and a moved client address are recorded, on the record
 TEST_CASE("an incarnation once recorded is never replaced", "[membership]") {
   Membership leader = node(1);
   leader.set_record(record_of({1, 2, 3}));
-  leader.note_peer(hello_of(2, 999));
+  leader.on_peer_accepted(hello_of(2, 999));
   const auto record = leader.membership_proposal("fresh", 1);
   if (record) CHECK(record->members.at(NodeId{2}).incarnation == 102);
 }
@@ -465,13 +470,13 @@ TEST_CASE("addresses: what a node said itself, else what was recorded, never a g
   moved.http_addr = "elsewhere:9090";
   CHECK(one.client_tls_port(NodeId{2}) == 0);
   CHECK(one.http_addr(NodeId{2}).empty());
-  one.note_peer(moved);
+  one.on_peer_accepted(moved);
   CHECK(one.client_addr(NodeId{2}) == "elsewhere:6379");
   CHECK(one.client_tls_port(NodeId{2}) == 6380);
   CHECK(one.http_addr(NodeId{2}) == "elsewhere:9090");
   CHECK(one.client_tls_port(NodeId{3}) == 0);
-  CHECK(one.addr(NodeId{3}) == "node-3:7379");
-  CHECK(one.addr(NodeId{9}).empty());
+  CHECK(one.peer_addr(NodeId{3}) == "node-3:7379");
+  CHECK(one.peer_addr(NodeId{9}).empty());
 }
 
 // ---- Who may vote -------------------------------------------------------------------------------
@@ -479,18 +484,18 @@ TEST_CASE("addresses: what a node said itself, else what was recorded, never a g
 TEST_CASE("a new node votes as long as everybody who answers is new too", "[membership]") {
   Membership fresh = node(1);
   CHECK(fresh.may_vote(kSystemGroup, false));
-  fresh.note_peer(hello_of(2));
+  fresh.on_peer_accepted(hello_of(2));
   CHECK(fresh.may_vote(kSystemGroup, false));
-  fresh.note_peer(node(3).hello(false, false));
+  fresh.on_peer_accepted(node(3).make_hello(false, false));
   CHECK_FALSE(fresh.may_vote(kSystemGroup, false));
   CHECK(fresh.may_vote(kSystemGroup, true));  // it voted before that: it goes on
 }
 
 TEST_CASE("a node with a past votes, until the record says it is another", "[membership]") {
-  Membership::Self self = self_of(1);
+  Membership::LocalNodeInfo self = self_of(1);
   self.started_empty = false;
   Membership node(self, addresses());
-  node.note_peer(hello_of(2));
+  node.on_peer_accepted(hello_of(2));
   CHECK(node.may_vote(kSystemGroup, false));
   node.set_record(record_of({1, 2, 3}));
   CHECK(node.may_vote(kSystemGroup, false));
@@ -498,14 +503,14 @@ TEST_CASE("a node with a past votes, until the record says it is another", "[mem
   other.members[NodeId{1}].incarnation = 5;
   node.set_record(other);
   CHECK_FALSE(node.may_vote(kSystemGroup, true));
-  CHECK(node.was_wiped());
+  CHECK(node.has_lost_own_data());
 }
 
 TEST_CASE("a node that the record doesn't know yet waits to be admitted", "[membership]") {
   Membership late = node(3);
   late.set_record(record_of({1, 2}));
   CHECK_FALSE(late.may_vote(kSystemGroup, false));
-  CHECK_FALSE(late.was_wiped());
+  CHECK_FALSE(late.has_lost_own_data());
   late.set_record(record_of({1, 2, 3}));
   CHECK(late.may_vote(kSystemGroup, false));
 }
@@ -513,10 +518,10 @@ TEST_CASE("a node that the record doesn't know yet waits to be admitted", "[memb
 TEST_CASE("a new node that a member has refused does not vote until that member takes it in",
           "[membership]") {
   Membership fresh = node(1);
-  fresh.note_peer(hello_of(2));
-  fresh.note_refusal(hello_of(3));
+  fresh.on_peer_accepted(hello_of(2));
+  fresh.on_refused_by_peer(hello_of(3));
   CHECK_FALSE(fresh.may_vote(kSystemGroup, false));
-  fresh.note_acceptance(NodeId{3});
+  fresh.on_accepted_by_peer(NodeId{3});
   CHECK(fresh.may_vote(kSystemGroup, false));
 }
 
@@ -525,30 +530,31 @@ TEST_CASE(
     "once all founders have answered, and none has an entry, votes of the past hold nobody back",
     "[membership]") {
   Membership late = node(3);
-  late.note_peer(node(1).hello(true, true));  // it has voted for another
+  late.on_peer_accepted(node(1).make_hello(true, true));  // it has voted for another
   CHECK_FALSE(late.may_vote(kSystemGroup, false));
-  late.note_peer(node(2).hello(true, false));
+  late.on_peer_accepted(node(2).make_hello(true, false));
   CHECK(late.may_vote(kSystemGroup, false));
-  late.note_peer(node(2).hello(false, false));
+  late.on_peer_accepted(node(2).make_hello(false, false));
   CHECK_FALSE(late.may_vote(kSystemGroup, false));
 }
 
 TEST_CASE("what a peer said of a past counts as long as it is there", "[membership]") {
   Membership fresh = node(1);
-  fresh.note_peer(node(2).hello(false, false));  // it has a log
-  fresh.note_refusal(hello_of(3));
+  fresh.on_peer_accepted(node(2).make_hello(false, false));  // it has a log
+  fresh.on_refused_by_peer(hello_of(3));
   const auto pass_10_s = [&](bool reset_silence) {
     for (int second = 0; second < 10; ++second) {
       fresh.forget_silent_peers([&](NodeId) { return reset_silence; });
-      if (reset_silence) fresh.note_refusal(hello_of(3));  // as at each handshake
+      if (reset_silence) fresh.on_refused_by_peer(hello_of(3));  // as at each handshake
     }
   };
   pass_10_s(true);
   CHECK_FALSE(fresh.may_vote(kSystemGroup, false));
-  CHECK(fresh.why_refused(hello_of(2, 999)));
+  CHECK(fresh.why_peer_is_refused(hello_of(2, 999)));
   pass_10_s(false);
   CHECK(fresh.may_vote(kSystemGroup, false));
-  CHECK_FALSE(fresh.why_refused(hello_of(2, 999)));  // with a new data directory, in its place
+  CHECK_FALSE(
+      fresh.why_peer_is_refused(hello_of(2, 999)));  // with a new data directory, in its place
 }
 
 TEST_CASE("founders that lost their disks found no other cluster while the last member restarts",
@@ -560,11 +566,11 @@ TEST_CASE("founders that lost their disks found no other cluster while the last 
     for (int second = 0; second < 10; ++second)
       wiped.forget_silent_peers([](NodeId) { return false; });
   };
-  wiped.note_refusal(member.hello(false, false));
+  wiped.on_refused_by_peer(member.make_hello(false, false));
   pass_10_s();
   CHECK_FALSE(wiped.may_vote(kSystemGroup, false));
-  wiped.note_acceptance(NodeId{2});
-  wiped.note_peer(member.hello(false, false));
+  wiped.on_accepted_by_peer(NodeId{2});
+  wiped.on_peer_accepted(member.make_hello(false, false));
   pass_10_s();
   CHECK_FALSE(wiped.may_vote(kSystemGroup, false));
 }
@@ -573,10 +579,10 @@ TEST_CASE("a refusal by a new node with another list of founders keeps nobody fr
           "[membership]") {
   Membership fresh = node(1);
   const Membership wrong(self_of(3), addresses(5));
-  fresh.note_refusal(wrong.hello(true, false));
+  fresh.on_refused_by_peer(wrong.make_hello(true, false));
   CHECK(fresh.may_vote(kSystemGroup, false));
-  fresh.note_refusal(
-      wrong.hello(false, false));  // it has a log, and may know what this node forgot
+  fresh.on_refused_by_peer(
+      wrong.make_hello(false, false));  // it has a log, and may know what this node forgot
   CHECK_FALSE(fresh.may_vote(kSystemGroup, false));
 }
 
@@ -585,19 +591,19 @@ TEST_CASE("a refusal by a new node with another list of founders keeps nobody fr
 TEST_CASE("who takes part: the founders, then whoever is recorded and not removed",
           "[membership]") {
   Membership one = node(1);
-  CHECK(one.members() == addresses());
-  CHECK_FALSE(one.state(NodeId{2}));
-  CHECK(one.roles().voters.empty());  // nothing is wanted yet
+  CHECK(one.member_addrs() == addresses());
+  CHECK_FALSE(one.member_state(NodeId{2}));
+  CHECK(one.desired_configuration().voters.empty());  // nothing is wanted yet
   one.set_record(with_states({{1, MemberState::kActive},
                               {2, MemberState::kJoining},
                               {3, MemberState::kLeaving},
                               {4, MemberState::kRemoved}}));
-  const std::map<NodeId, std::string> members = one.members();
+  const std::map<NodeId, std::string> members = one.member_addrs();
   CHECK(members.size() == 3);
   CHECK(members.at(NodeId{3}) == "node-3:7379");
   CHECK_FALSE(members.contains(NodeId{4}));
-  CHECK(one.state(NodeId{4}) == MemberState::kRemoved);
-  CHECK_FALSE(one.state(NodeId{5}));
+  CHECK(one.member_state(NodeId{4}) == MemberState::kRemoved);
+  CHECK_FALSE(one.member_state(NodeId{5}));
 }
 
 TEST_CASE("active nodes vote, joining ones learn, the others are in no group", "[membership]") {
@@ -607,8 +613,8 @@ TEST_CASE("active nodes vote, joining ones learn, the others are in no group", "
                               {3, MemberState::kLeaving},
                               {4, MemberState::kRemoved},
                               {5, MemberState::kActive}}));
-  CHECK(one.roles().voters == std::vector<NodeId>{{1}, {5}});
-  CHECK(one.roles().learners == std::vector<NodeId>{{2}});
+  CHECK(one.desired_configuration().voters == std::vector<NodeId>{{1}, {5}});
+  CHECK(one.desired_configuration().learners == std::vector<NodeId>{{2}});
 }
 
 TEST_CASE("a change of members waits for those who stay, not for those who go", "[membership]") {
@@ -633,7 +639,7 @@ TEST_CASE("a change of members waits for those who stay, not for those who go", 
 TEST_CASE("a member in another state, and a newer version of the record", "[membership]") {
   Membership one = node(1);
   one.set_record(with_states({{1, MemberState::kActive}, {2, MemberState::kJoining}}));
-  const ClusterMembership next = one.with_state(NodeId{2}, MemberState::kActive, 9);
+  const ClusterMembership next = one.record_with_member_state(NodeId{2}, MemberState::kActive, 9);
   CHECK(next.members.at(NodeId{2}).state == MemberState::kActive);
   CHECK(next.membership_version == one.record()->membership_version + 1);
   CHECK(next.members.at(NodeId{2}).incarnation == 102);
@@ -645,17 +651,17 @@ TEST_CASE("the address of a peer is recorded anew from what it says, unless it s
   leader.set_record(with_states({{1, MemberState::kActive}, {2, MemberState::kActive}}));
   Hello silent = joiner(2);
   silent.addr.clear();
-  leader.note_peer(silent);
+  leader.on_peer_accepted(silent);
   auto record = leader.membership_proposal("fresh", 1);
   if (record) CHECK(record->members.at(NodeId{2}).addr == "node-2:7379");
   Hello moved = joiner(2);
   moved.addr = "elsewhere:7379";
-  leader.note_peer(moved);
+  leader.on_peer_accepted(moved);
   record = leader.membership_proposal("fresh", 1);
   REQUIRE(record);
   CHECK(record->members.at(NodeId{2}).addr == "elsewhere:7379");
   leader.set_record(*record);
-  CHECK(leader.addr(NodeId{2}) == "elsewhere:7379");
+  CHECK(leader.peer_addr(NodeId{2}) == "elsewhere:7379");
 }
 
 TEST_CASE("what a removed node says is not recorded any more", "[membership]") {
@@ -663,7 +669,7 @@ TEST_CASE("what a removed node says is not recorded any more", "[membership]") {
   leader.set_record(with_states({{1, MemberState::kActive}, {2, MemberState::kRemoved}}));
   Hello moved = joiner(2);
   moved.addr = "elsewhere:7379";
-  leader.note_peer(moved);
+  leader.on_peer_accepted(moved);
   const auto record = leader.membership_proposal("fresh", 1);
   if (record) CHECK(record->members.at(NodeId{2}).addr == "node-2:7379");
 }
@@ -672,7 +678,7 @@ TEST_CASE("what a removed node says is not recorded any more", "[membership]") {
 
 TEST_CASE("who may join: every answer, and what to do", "[membership]") {
   Membership leader = node(1);
-  const auto judge = [&](const Hello& hello) { return leader.answer_join(hello); };
+  const auto judge = [&](const Hello& hello) { return leader.make_join_reply(hello); };
   CHECK(judge(joiner(4)).status == CallStatus::kNotReady);
   CHECK(judge(joiner(4)).reason == "the cluster is still being founded");
   leader.set_record(with_states(
@@ -716,7 +722,7 @@ TEST_CASE("who may join: every answer, and what to do", "[membership]") {
   Hello plain = joiner(4);
   plain.capabilities = kCanRunCommands;
   CHECK_THAT(judge(plain).reason,
-             StartsWith(lacks_lua(kOwnCapabilities) ? "" : "node 4 was built without Lua"));
+             StartsWith(lacks_lua(kThisBuildCapabilities) ? "" : "node 4 was built without Lua"));
   ClusterMembership mixed = *leader.record();
   mixed.members[NodeId{2}].incarnation = 0;
   leader.set_record(mixed);
@@ -727,7 +733,7 @@ TEST_CASE("who may join: every answer, and what to do", "[membership]") {
 TEST_CASE("a node that joins is recorded as one that joins, once", "[membership]") {
   Membership leader = node(1);
   leader.set_record(with_states({{1, MemberState::kActive}}));
-  const auto record = leader.with_new_member(joiner(4), 77);
+  const auto record = leader.record_with_new_member(joiner(4), 77);
   REQUIRE(record);
   const NodeInfo& info = record->members.at(NodeId{4});
   CHECK(info.state == MemberState::kJoining);
@@ -735,12 +741,12 @@ TEST_CASE("a node that joins is recorded as one that joins, once", "[membership]
   CHECK(info.addr == "node-4:7379");
   CHECK(info.client_addr == "node-4:6379");
   CHECK(info.joined_at_ms == 77);
-  CHECK(info.max_record_version == kRecordVersion);
+  CHECK(info.max_record_version == kNewestRecordVersion);
   CHECK(record->membership_version == leader.record()->membership_version + 1);
   leader.set_record(*record);
-  CHECK_FALSE(leader.with_new_member(joiner(4), 99));
-  leader.set_record(leader.with_state(NodeId{4}, MemberState::kActive, 9));
-  CHECK_FALSE(leader.with_new_member(joiner(4), 99));
+  CHECK_FALSE(leader.record_with_new_member(joiner(4), 99));
+  leader.set_record(leader.record_with_member_state(NodeId{4}, MemberState::kActive, 9));
+  CHECK_FALSE(leader.record_with_new_member(joiner(4), 99));
 }
 
 TEST_CASE("a removed id joins again with another data directory, and with that one only (class 11)",
@@ -748,43 +754,46 @@ TEST_CASE("a removed id joins again with another data directory, and with that o
   Membership leader = node(1);
   leader.set_record(with_states({{1, MemberState::kActive}, {2, MemberState::kRemoved}}));
   CHECK(leader.was_removed(joiner(2)));
-  CHECK_THAT(*leader.why_refused(joiner(2)), ContainsSubstring("was removed from this cluster"));
+  CHECK_THAT(*leader.why_peer_is_refused(joiner(2)),
+             ContainsSubstring("was removed from this cluster"));
   CHECK_FALSE(leader.was_removed(joiner(2, 999)));
-  CHECK_THAT(*leader.why_refused(joiner(2, 999)), ContainsSubstring("is not a member"));  // not yet
-  leader.set_record(*leader.with_new_member(joiner(2, 999), 1));
-  CHECK(leader.state(NodeId{2}) == MemberState::kJoining);
+  CHECK_THAT(*leader.why_peer_is_refused(joiner(2, 999)),
+             ContainsSubstring("is not a member"));  // not yet
+  leader.set_record(*leader.record_with_new_member(joiner(2, 999), 1));
+  CHECK(leader.member_state(NodeId{2}) == MemberState::kJoining);
   Hello present = joiner(2, 999);
   Hello past = joiner(2);
   present.cluster_id = past.cluster_id = "c1";
-  CHECK_FALSE(leader.why_refused(present));
+  CHECK_FALSE(leader.why_peer_is_refused(present));
   CHECK_FALSE(leader.was_removed(past));
-  CHECK_THAT(*leader.why_refused(past), ContainsSubstring("it was wiped or replaced"));
+  CHECK_THAT(*leader.why_peer_is_refused(past), ContainsSubstring("it was wiped or replaced"));
 }
 
 TEST_CASE("who was let in knows its peers, until it has the record itself", "[membership]") {
-  Membership::Self self = self_of(4);
+  Membership::LocalNodeInfo self = self_of(4);
   self.addr = "node-4:7379";
   Membership fresh(self, {});
-  CHECK(fresh.members().empty());
-  CHECK(fresh.why_refused(hello_of(1)));  // it knows nobody yet
+  CHECK(fresh.member_addrs().empty());
+  CHECK(fresh.why_peer_is_refused(hello_of(1)));  // it knows nobody yet
   const ClusterMembership town = with_states(
       {{1, MemberState::kActive}, {2, MemberState::kActive}, {3, MemberState::kRemoved}});
   fresh.on_join_accepted(town);
   CHECK(fresh.cluster_id() == "c1");
-  CHECK(fresh.members() == Addresses{{{1}, "node-1:7379"}, {{2}, "node-2:7379"}, {{4}, self.addr}});
+  CHECK(fresh.member_addrs() ==
+        Addresses{{{1}, "node-1:7379"}, {{2}, "node-2:7379"}, {{4}, self.addr}});
   Hello member = hello_of(1);
   member.cluster_id = "c1";
-  CHECK_FALSE(fresh.why_refused(member));
+  CHECK_FALSE(fresh.why_peer_is_refused(member));
   ClusterMembership record = town;
   record.members.erase(NodeId{2});
   fresh.set_record(record);
   fresh.on_join_accepted(town);  // an answer that comes late
-  CHECK(fresh.members().size() == 1);
+  CHECK(fresh.member_addrs().size() == 1);
 }
 
 TEST_CASE("a node that joins does not vote before a leader has recorded it (class 11)",
           "[membership]") {
-  Membership::Self self = self_of(4);
+  Membership::LocalNodeInfo self = self_of(4);
   self.addr = "node-4:7379";
   Membership fresh(self, {});
   CHECK_FALSE(fresh.may_vote(kSystemGroup, false));
@@ -793,7 +802,7 @@ TEST_CASE("a node that joins does not vote before a leader has recorded it (clas
   CHECK_FALSE(fresh.may_vote(kSystemGroup, false));
   Membership leader = node(1);
   leader.set_record(town);
-  fresh.set_record(*leader.with_new_member(fresh.hello(true, false), 1));
+  fresh.set_record(*leader.record_with_new_member(fresh.make_hello(true, false), 1));
   CHECK(fresh.may_vote(kSystemGroup, false));
 }
 
@@ -898,7 +907,7 @@ TEST_CASE("two of three wiped do not found another cluster beside the third", "[
   town.start(1);
   CHECK_FALSE(town.connected(1, 3));
   // 3 turned it away, which tells it that there is a cluster.
-  town.at(1).membership->note_refusal(hello_of(3));
+  town.at(1).membership->on_refused_by_peer(hello_of(3));
   town.start(2);
   CHECK_FALSE(town.may_vote(1));
   CHECK(town.campaign(2) < 2);
@@ -918,7 +927,7 @@ TEST_CASE("a node that was wiped before it was recorded does not vote again", "[
 
 TEST_CASE("under an old id a node votes in a data group only once it was made a voter",
           "[membership]") {
-  Membership::Self self = self_of(2, 999);
+  Membership::LocalNodeInfo self = self_of(2, 999);
   Membership back(self, {});
   ClusterMembership record = record_of({1, 3});
   NodeInfo& info = record.members[NodeId{2}];
@@ -927,10 +936,10 @@ TEST_CASE("under an old id a node votes in a data group only once it was made a 
   back.set_record(record);
   CHECK(back.may_vote(kSystemGroup, false));
   CHECK_FALSE(back.may_vote(kFirstDataGroup, false));
-  back.set_record(back.with_state(NodeId{2}, MemberState::kActive, 77));
+  back.set_record(back.record_with_member_state(NodeId{2}, MemberState::kActive, 77));
   CHECK(back.may_vote(kFirstDataGroup, false));
   // On its way out it still counts, for until then a majority may need it.
-  back.set_record(back.with_state(NodeId{2}, MemberState::kLeaving, 78));
+  back.set_record(back.record_with_member_state(NodeId{2}, MemberState::kLeaving, 78));
   CHECK(back.record()->members.at(NodeId{2}).promoted_at_ms == 77);
   CHECK(back.may_vote(kFirstDataGroup, false));
 }
@@ -941,7 +950,7 @@ TEST_CASE("a learner that leaves again never votes in a data group", "[membershi
   record.members[NodeId{2}].incarnation = 999;
   record.members[NodeId{2}].state = MemberState::kJoining;
   back.set_record(record);
-  back.set_record(back.with_state(NodeId{2}, MemberState::kLeaving, 77));
+  back.set_record(back.record_with_member_state(NodeId{2}, MemberState::kLeaving, 77));
   CHECK_FALSE(back.may_vote(kFirstDataGroup, false));
 }
 
@@ -951,21 +960,21 @@ TEST_CASE("a newer record counts for more than what is known here", "[membership
   Hello back = hello_of(2, 999);  // it was wiped, and let in again, while this node was away
   back.cluster_id = "c1";
   back.addr = "node-2b:7379";
-  CHECK(late.why_refused(back));
+  CHECK(late.why_peer_is_refused(back));
   back.membership_version = 2;
-  CHECK_FALSE(late.why_refused(back));
-  late.note_peer(back);
-  CHECK(late.addr(NodeId{2}) == "node-2b:7379");
+  CHECK_FALSE(late.why_peer_is_refused(back));
+  late.on_peer_accepted(back);
+  CHECK(late.peer_addr(NodeId{2}) == "node-2b:7379");
   Hello stranger = hello_of(4);  // joined meanwhile, and may lead by now
   stranger.cluster_id = "c1";
   stranger.addr = "node-4:7379";
-  CHECK(late.why_refused(stranger));
+  CHECK(late.why_peer_is_refused(stranger));
   stranger.membership_version = 2;
-  CHECK_FALSE(late.why_refused(stranger));
-  late.note_peer(stranger);
-  CHECK(late.members().contains(NodeId{4}));
+  CHECK_FALSE(late.why_peer_is_refused(stranger));
+  late.on_peer_accepted(stranger);
+  CHECK(late.member_addrs().contains(NodeId{4}));
   stranger.cluster_id = "c2";
-  CHECK(late.why_refused(stranger));
+  CHECK(late.why_peer_is_refused(stranger));
 }
 
 }  // namespace seshat::membership_test

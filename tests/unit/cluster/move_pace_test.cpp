@@ -10,7 +10,7 @@ namespace {
 // millisecond.
 std::uint64_t percent_of_work(ClientActivity in_work, ClientActivity in_pause,
                               std::uint64_t mb_per_sec = 0) {
-  MovePace pace;
+  MoveThrottle pace;
   ClientActivity total;
   std::uint64_t worked_ms = 0;
   for (std::uint64_t now_ms = 1'000'000; now_ms < 1'060'000; ++now_ms) {
@@ -18,8 +18,8 @@ std::uint64_t percent_of_work(ClientActivity in_work, ClientActivity in_pause,
     const ClientActivity& more = pauses ? in_pause : in_work;
     total = {total.requests + more.requests + 1, total.replies + more.replies,
              total.latency_us + more.latency_us};
-    pace.count_own_entry();
-    pace.count_bytes((100 << 20) / 1000);  // in a pause, it copies the changes of clients
+    pace.record_move_entry();
+    pace.record_sent_bytes((100 << 20) / 1000);  // in a pause, it copies the changes of clients
     if (!pauses) ++worked_ms;
   }
   return (worked_ms + 300) / 600;

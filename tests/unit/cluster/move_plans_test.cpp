@@ -18,15 +18,15 @@ AdminRequest reshard(std::uint32_t shards) {
 struct Leader {
   void step(std::optional<AdminRequest> request = {}) {
     const std::uint64_t move = map.move ? map.move->number : 0;
-    move_plans::advance(map, {++map.epoch,
-                              std::move(request),
-                              {move, state},
-                              move,
-                              [](NodeId) { return true; },
-                              [](GroupId) { return NodeId{1}; }});
+    move_plans::advance_plan(map, {++map.epoch,
+                                   std::move(request),
+                                   {move, state},
+                                   move,
+                                   [](NodeId) { return true; },
+                                   [](GroupId) { return NodeId{1}; }});
   }
   void run(const AdminRequest& request) {
-    for (step(request); is_moving(map);) step();
+    for (step(request); has_pending_key_moves(map);) step();
   }
   void await_move() {
     while (!map.move || map.move->decision != Move::Decision::kNone) step();
@@ -37,15 +37,15 @@ struct Leader {
 };
 
 TEST_CASE("after any reshard, the shards are even, and each key is in one", "[move_plans]") {
-  Leader leader{founding_map(1)};
+  Leader leader{initial_shard_map(1)};
   for (const std::uint32_t count : {12U, 5U, 32U, 1U, 3U}) {
     leader.run(reshard(count));
     CHECK(RoutingTable(leader.map).shards().size() == count);
     KeyUnits all;
     for (const GroupInfo& shard : leader.map.shards) {
-      CHECK(KeySet{shard.slots}.units().count() <= kSlotCount / count + 1);
-      CHECK((all & shard.keys().units()).none());
-      all |= shard.keys().units();
+      CHECK(KeySet{shard.slots}.to_bitset().count() <= kSlotCount / count + 1);
+      CHECK((all & shard.keys().to_bitset()).none());
+      all |= shard.keys().to_bitset();
     }
     CHECK(all.count() == kSlotCount + kMaxDatabases - 1);
   }
@@ -53,24 +53,24 @@ TEST_CASE("after any reshard, the shards are even, and each key is in one", "[mo
 }
 
 TEST_CASE("only the keys of a new shard move", "[move_plans]") {
-  Leader leader{founding_map(3)};
+  Leader leader{initial_shard_map(3)};
   leader.step(reshard(4));
   REQUIRE(leader.map.plan->targets.size() == 1);
-  CHECK(KeySet{leader.map.plan->targets[0].keys.slots}.units().count() == kSlotCount / 4);
+  CHECK(KeySet{leader.map.plan->targets[0].keys.slots}.to_bitset().count() == kSlotCount / 4);
 }
 
 TEST_CASE("a failed move is repeated with half of its slots", "[move_plans]") {
-  Leader leader{founding_map(1), MoveReport::State::kFailed};
+  Leader leader{initial_shard_map(1), MoveReport::State::kFailed};
   leader.step(reshard(2));
   for (const char* keys : {"slots 0-8191", "slots 0-4095"}) {
     leader.await_move();
-    CHECK(leader.map.move->keys.text() == keys);
+    CHECK(leader.map.move->keys.to_string() == keys);
     leader.step();
   }
 }
 
 TEST_CASE("the rules get stricter before a key moves, and return if none has", "[move_plans]") {
-  Leader leader{founding_map(1)};
+  Leader leader{initial_shard_map(1)};
   leader.step(reshard(2));
   CHECK(key_scope_of(leader.map) == KeyScope::Kind::kSlot);
   leader.await_move();
@@ -80,11 +80,11 @@ TEST_CASE("the rules get stricter before a key moves, and return if none has", "
 
 TEST_CASE("a plan that is cancelled between two moves is named in the answer", "[move_plans]") {
   const AdminRequest cancel{.action = AdminAction::kCancelMoves, .node = {}};
-  Leader leader{founding_map(1)};
+  Leader leader{initial_shard_map(1)};
   leader.step(reshard(2));
   leader.step(cancel);
-  REQUIRE_FALSE(is_moving(leader.map));
-  CHECK(move_plans::answer_to(leader.map, cancel)->reason ==
+  REQUIRE_FALSE(has_pending_key_moves(leader.map));
+  CHECK(move_plans::reply_for_move_request(leader.map, cancel)->reason ==
         "plan " + std::to_string(leader.map.plan->number));
 }
 

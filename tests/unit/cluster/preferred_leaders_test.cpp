@@ -100,14 +100,14 @@ TEST_CASE("the best leaders are the healthy nodes with the highest priority", "[
     NodeStatus status;
     status.leader_priority = priority;
     status.is_stopping = is_stopping;
-    priorities.heard(node, status);
+    priorities.on_peer_status(node, status);
     return priorities.highest_priority_nodes({{1}, {2}, {3}});
   };
   hear({1}, 0);  // a node of 1.0
   CHECK(hear({2}, kDefaultLeaderPriority).size() == 2);
-  CHECK_FALSE(priorities.are_unequal());
+  CHECK_FALSE(priorities.has_unequal_priorities());
   CHECK(hear({3}, 90) == std::vector{NodeId{3}});
-  CHECK(priorities.are_unequal());
+  CHECK(priorities.has_unequal_priorities());
   CHECK(hear({3}, 90, true) == std::vector{NodeId{1}, NodeId{2}});
 }
 

@@ -25,7 +25,7 @@ struct ManualClock final : Clock {
 
 class Cluster;
 
-struct Node final : Publishing::Host, LocalSubscribers {
+struct Node final : PubSubRelay::Host, LocalSubscribers {
   Node(Cluster& owner, std::uint64_t number);
   void send_published(NodeId to, Published published) override;
   [[nodiscard]] bool is_connected(NodeId node) const override;
@@ -35,18 +35,18 @@ struct Node final : Publishing::Host, LocalSubscribers {
                        std::string(text));
   }
   [[nodiscard]] bool has_subscribers() const override { return listens; }
-  [[nodiscard]] std::string answer(std::string_view question) const override {
+  [[nodiscard]] std::string answer_count_query(std::string_view question) const override {
     return std::to_string(id.value) + " heard " + std::string(question);
   }
   [[nodiscard]] Texts take() {
-    publishing.deliver();
+    publishing.deliver_received_messages();
     return std::exchange(received, {});
   }
 
   Cluster& cluster;
   NodeId id;
   std::map<NodeId, std::string> others;
-  Publishing publishing;
+  PubSubRelay publishing;
   bool listens = false;
   Texts received;
 };
@@ -70,7 +70,7 @@ class Cluster {
       wire.pop_front();
       if (loses) continue;
       node(packet.to.value).publishing.receive(packet.from, packet.published);
-      node(packet.to.value).publishing.deliver();
+      node(packet.to.value).publishing.deliver_received_messages();
     }
   }
   void run_for(std::uint64_t ms) {
@@ -81,7 +81,7 @@ class Cluster {
   }
   // So many messages that nodes without subscribers want no more.
   void publish_many(std::uint64_t from) {
-    for (std::uint64_t i = 0; i <= Publishing::kMaxUnwantedMessagesPerSec; ++i)
+    for (std::uint64_t i = 0; i <= PubSubRelay::kMaxUnwantedMessagesPerSec; ++i)
       publish(from, "a", "many");
     settle();
   }
@@ -145,7 +145,7 @@ TEST_CASE("a few messages that nobody wants do not make a later subscription wai
           "[publishing]") {
   Cluster cluster;
   for (int i = 0; i < 10; ++i) {
-    for (std::uint64_t k = 0; k < Publishing::kMaxUnwantedMessagesPerSec; ++k)
+    for (std::uint64_t k = 0; k < PubSubRelay::kMaxUnwantedMessagesPerSec; ++k)
       cluster.publish(1, "a", "some");
     cluster.settle();
     cluster.run_for(1'000);
@@ -157,13 +157,13 @@ TEST_CASE("a subscription waits until the nodes that were paused send messages a
           "[publishing]") {
   Cluster cluster;
   cluster.publish_many(1);
-  Publishing& publishing = cluster.node(2).publishing;
-  CHECK_FALSE(publishing.take_all_resumed());
+  PubSubRelay& publishing = cluster.node(2).publishing;
+  CHECK_FALSE(publishing.poll_resume_completed());
   CHECK_FALSE(publishing.try_resume_all_peers());
-  CHECK_FALSE(publishing.take_all_resumed());
+  CHECK_FALSE(publishing.poll_resume_completed());
   cluster.settle();
-  CHECK(publishing.take_all_resumed());
-  CHECK_FALSE(publishing.take_all_resumed());
+  CHECK(publishing.poll_resume_completed());
+  CHECK_FALSE(publishing.poll_resume_completed());
   CHECK(publishing.try_resume_all_peers());
   cluster.node(2).listens = true;
   cluster.publish(1, "a", "two");
@@ -175,12 +175,12 @@ TEST_CASE("a subscription does not wait where nobody was paused, or nobody answe
           "[publishing]") {
   Cluster cluster;
   CHECK(cluster.node(2).publishing.try_resume_all_peers());
-  cluster.run_for(Publishing::kKeepReceivingMs);
+  cluster.run_for(PubSubRelay::kKeepReceivingMs);
   cluster.publish_many(1);
   cluster.loses = true;
   CHECK_FALSE(cluster.node(2).publishing.try_resume_all_peers());
-  cluster.run_for(Publishing::kResumeTimeoutMs);
-  CHECK(cluster.node(2).publishing.take_all_resumed());
+  cluster.run_for(PubSubRelay::kResumeTimeoutMs);
+  CHECK(cluster.node(2).publishing.poll_resume_completed());
   CHECK(cluster.node(2).publishing.try_resume_all_peers());
 }
 
@@ -200,7 +200,7 @@ TEST_CASE("a lost answer is asked for again, so that no node stays paused", "[pu
   cluster.publish(1, "a", "two");
   CHECK(cluster.wire.size() == 1);  // to node 3
   cluster.loses = false;
-  cluster.run_for(2 * Publishing::kResendIntervalMs);
+  cluster.run_for(2 * PubSubRelay::kResendIntervalMs);
   cluster.publish(1, "a", "three");
   cluster.settle();
   CHECK(cluster.node(2).take() == Texts{"a: three"});
@@ -209,7 +209,7 @@ TEST_CASE("a lost answer is asked for again, so that no node stays paused", "[pu
 TEST_CASE("a node that forgot its subscriptions gets messages again", "[publishing]") {
   Cluster cluster;
   cluster.publish_many(1);
-  cluster.node(1).publishing.peer_down(NodeId{2});  // it was restarted
+  cluster.node(1).publishing.on_peer_down(NodeId{2});  // it was restarted
   cluster.node(2).listens = true;
   cluster.publish(1, "a", "two");
   cluster.settle();
@@ -223,8 +223,8 @@ TEST_CASE("messages still come for a while after the last subscriber has left", 
   cluster.node(2).listens = false;
   cluster.publish_many(1);
   CHECK(cluster.node(2).publishing.try_resume_all_peers());  // nobody was paused
-  cluster.run_for(Publishing::kKeepReceivingMs);
-  cluster.run_for(Publishing::kKeepReceivingMs);
+  cluster.run_for(PubSubRelay::kKeepReceivingMs);
+  cluster.run_for(PubSubRelay::kKeepReceivingMs);
   cluster.publish_many(1);
   CHECK_FALSE(cluster.node(2).publishing.try_resume_all_peers());
 }
@@ -244,15 +244,15 @@ TEST_CASE("a question is answered by all connected nodes, or until the time is u
   CHECK(answers == std::vector<Texts>{both});
 
   query_peers("who?");
-  cluster.node(1).publishing.peer_down(NodeId{3});
+  cluster.node(1).publishing.on_peer_down(NodeId{3});
   cluster.settle();
   CHECK(answers.back() == Texts{"2 heard who?"});
 
   cluster.loses = true;
   query_peers("who?");
-  cluster.run_for(Publishing::kAnswerTimeoutMs / 2);
+  cluster.run_for(PubSubRelay::kQueryTimeoutMs / 2);
   CHECK(answers.size() == 2);
-  cluster.run_for(Publishing::kAnswerTimeoutMs);
+  cluster.run_for(PubSubRelay::kQueryTimeoutMs);
   CHECK(answers.back().empty());
 
   cluster.is_connected = false;
@@ -263,22 +263,22 @@ TEST_CASE("a question is answered by all connected nodes, or until the time is u
 TEST_CASE("a message whose channel is longer than its body is ignored", "[publishing]") {
   Cluster cluster;
   cluster.node(2).listens = true;
-  cluster.node(2).publishing.receive(NodeId{1}, {PublishedKind::kMessage, 0, 4, "abc"});
-  cluster.node(2).publishing.receive(NodeId{1}, {PublishedKind::kMessage, 0, 1, "abc"});
+  cluster.node(2).publishing.receive(NodeId{1}, {PubSubMessageKind::kMessage, 0, 4, "abc"});
+  cluster.node(2).publishing.receive(NodeId{1}, {PubSubMessageKind::kMessage, 0, 1, "abc"});
   CHECK(cluster.node(2).take() == Texts{"a: bc"});
 }
 
 TEST_CASE("a message waits for that of an earlier script, on every node", "[publishing]") {
   Cluster cluster;
   cluster.node(1).listens = cluster.node(2).listens = true;
-  cluster.node(1).publishing.note_script_published(kFirstDataGroup, Index{40});
+  cluster.node(1).publishing.on_script_published(kFirstDataGroup, Index{40});
   CHECK_FALSE(cluster.node(1).publishing.publish(false, "a", "plain"));
   cluster.settle();
   for (Node* node : {&cluster.node(1), &cluster.node(2)}) {
     node->publishing.publish_locally(kFirstDataGroup, Index{39}, {}, false, "a", "other");
     CHECK(node->take() == Texts{"a: other"});
     node->publishing.publish_locally(kFirstDataGroup, Index{40}, {}, false, "a", "script");
-    CHECK(node->publishing.has_messages());
+    CHECK(node->publishing.has_undelivered_messages());
     CHECK(node->take() == Texts{"a: script", "a: plain"});
   }
 }
@@ -288,7 +288,7 @@ TEST_CASE("the message of a script waits for an earlier one of its node", "[publ
   Node& second = cluster.node(2);
   second.listens = true;
   cluster.publish(1, "a", "plain");
-  const MessageId sent = cluster.node(1).publishing.last_sent();
+  const MessageId sent = cluster.node(1).publishing.last_sent_message_id();
   second.publishing.publish_locally(kFirstDataGroup, Index{40}, sent, false, "a", "script");
   second.publishing.publish_locally(kFirstDataGroup, Index{41}, {}, false, "a", "next");
   CHECK(second.take().empty());
@@ -302,19 +302,19 @@ TEST_CASE("a lost message delays others only once, and not for long", "[publishi
   second.listens = true;
   cluster.publish(1, "a", "lost");
   cluster.wire.clear();
-  const MessageId sent = cluster.node(1).publishing.last_sent();
+  const MessageId sent = cluster.node(1).publishing.last_sent_message_id();
   second.publishing.publish_locally(kFirstDataGroup, Index{40}, sent, false, "a", "script");
-  cluster.run_for(MessageOrder::kMaxWaitMs + 50);
+  cluster.run_for(MessageReorderBuffer::kMaxWaitMs + 50);
   second.publishing.publish_locally(kFirstDataGroup, Index{41}, sent, false, "a", "next");
   CHECK(second.received == Texts{"a: script", "a: next"});
-  CHECK(cluster.node(1).publishing.last_sent() == MessageId{});
+  CHECK(cluster.node(1).publishing.last_sent_message_id() == MessageId{});
 }
 
 TEST_CASE("messages stop waiting when they need too much memory", "[publishing]") {
   Cluster cluster;
   Node& second = cluster.node(2);
   second.listens = true;
-  const std::string half(MessageOrder::kMaxBytes / 2, 'x');
+  const std::string half(MessageReorderBuffer::kMaxQueuedBytes / 2, 'x');
   second.publishing.publish_locally(kFirstDataGroup, Index{40}, {NodeId{1}, 1}, false, "a", half);
   CHECK(second.take().empty());
   second.publishing.publish_locally(kFirstDataGroup, Index{41}, {NodeId{1}, 2}, false, "a", half);

@@ -27,9 +27,9 @@ ReplicaHosts hosts(std::size_t count) { return hosts_in(std::vector<std::string>
 
 // Returns the number of moves.
 int settle(ShardMap& map, const ReplicaHosts& on) {
-  complete_replicas(map, on);
+  restore_replication_factor(map, on);
   int moves = 0;
-  for (balance_leaders(map.shards); move_one_replica(map, on); balance_leaders(map.shards)) {
+  for (balance_leaders(map.shards); rebalance_one_replica(map, on); balance_leaders(map.shards)) {
     REQUIRE(++moves < 1000);
   }
   return moves;
@@ -96,15 +96,15 @@ TEST_CASE("a node that can't be reached gets no replica while others can take it
   ReplicaHosts on = hosts(4);
   on[NodeId{1}].is_reachable = false;
   ShardMap map{std::vector<GroupInfo>(12), 3};
-  complete_replicas(map, on);
+  restore_replication_factor(map, on);
   CHECK(counts(map) == Counts(3, 12));
 }
 
 TEST_CASE("no replica moves to a full disk") {
   ShardMap map = founded_on(hosts(3));
   ReplicaHosts on = hosts(4);
-  on[NodeId{4}].has_room = false;
-  CHECK_FALSE(move_one_replica(map, on));
+  on[NodeId{4}].has_disk_space = false;
+  CHECK_FALSE(rebalance_one_replica(map, on));
 }
 
 }  // namespace seshat::replica_choice_test

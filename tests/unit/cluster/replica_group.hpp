@@ -31,9 +31,9 @@ struct VirtualClock final : Clock {
 
 // Writes down what it hears; `then` runs inside, for those who ask again at once.
 struct Recorder final : Waiter {
-  void done(const Outcome& outcome) override { hear("done " + std::to_string(outcome.integer)); }
-  void readable() override { hear("readable"); }
-  void failed(Refusal refusal) override {
+  void on_done(const Outcome& outcome) override { hear("done " + std::to_string(outcome.integer)); }
+  void on_readable() override { hear("readable"); }
+  void on_failed(Refusal refusal) override {
     last = refusal;
     hear("failed");
   }
@@ -67,7 +67,7 @@ struct Node final : LogStore, Transport, Applier, SnapshotSender, LeadershipObse
       to_report.push_back(entry.index);
     }
   }
-  void leadership_changed(GroupId) override { ++changes; }
+  void on_leadership_changed(GroupId) override { ++changes; }
   void send_snapshot(GroupId, NodeId peer) override { snapshots.push_back(peer); }
 
   // The outcome of entry n is the number n.
@@ -94,7 +94,8 @@ struct Node final : LogStore, Transport, Applier, SnapshotSender, LeadershipObse
         entries.push_back(at->second);
       }
       const auto before = disk.find(fetch.from - 1);
-      replica->on_fetched(fetch.peer, before == disk.end() ? Term{} : before->second.term, entries);
+      replica->on_entries_fetched(fetch.peer, before == disk.end() ? Term{} : before->second.term,
+                                  entries);
     }
   }
   // The log on disk begins behind `to` from now on.
@@ -140,7 +141,7 @@ class Group {
       if (tweak) tweak(config);
       Node& at = this->at(node);
       at.replica = std::make_unique<Replica>(id, config, raft::Restored{}, kRequestTimeoutMs,
-                                             Replica::Environment{clock, at, at, at, at, at});
+                                             Replica::Dependencies{clock, at, at, at, at, at});
     }
   }
 
@@ -157,7 +158,7 @@ class Group {
         node->report_synced();
         node->report_applied();
         node->answer_fetches();
-        node->replica->pump();
+        node->replica->process_ready();
       }
       for (auto& node : nodes_) {
         for (raft::Message& message : std::exchange(node->outbox, {})) {

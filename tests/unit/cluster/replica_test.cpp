@@ -73,7 +73,7 @@ TEST_CASE("many proposals are answered in order, each with its own outcome", "[r
   std::vector<std::string> heard;
   for (const Recorder& waiter : waiters) heard.push_back(waiter.only());
   CHECK(heard == expected);
-  CHECK(group.replica(1).pending_requests() == 0);
+  CHECK(group.replica(1).pending_request_count() == 0);
 }
 
 // ---- Three nodes: proposals ---------------------------------------------------------------------
@@ -100,7 +100,7 @@ TEST_CASE("a follower refuses: not the leader, nothing appended", "[replica]") {
   CHECK(write.only() == "failed");
   CHECK(write.last == Refusal::kNotLeader);
   CHECK(read.last == Refusal::kNotLeader);
-  CHECK_FALSE(group.replica(follower).readable({}));
+  CHECK_FALSE(group.replica(follower).can_read_now({}));
   group.run_for(300);
   CHECK(group.at(follower).applied.empty());
 }
@@ -165,7 +165,7 @@ TEST_CASE("not committed in time is a timeout, and a later commit is not told", 
   group.settle();
   CHECK(node.applied == std::vector<std::string>{"x"});
   CHECK(waiter.heard.size() == 1);
-  CHECK(group.replica(1).pending_requests() == 0);
+  CHECK(group.replica(1).pending_request_count() == 0);
 }
 
 TEST_CASE("a full log refuses and says so", "[replica]") {
@@ -221,17 +221,17 @@ TEST_CASE("a proposal waits for more until it is let go, and reads do not wait",
   Recorder first;
   Recorder second;
   replica.propose("x", first);
-  replica.pump(true);
+  replica.process_ready(true);
   replica.propose("y", second);
-  replica.pump(true);
+  replica.process_ready(true);
   CHECK(group.at(leader).outbox.empty());
   CHECK(replica.raft().handed_out_index() == last);
   Recorder read;
   replica.read({}, read);
-  replica.pump(true);
+  replica.process_ready(true);
   CHECK(read.only() == "readable");
   CHECK(first.heard.empty());
-  replica.pump();
+  replica.process_ready();
   CHECK(replica.raft().handed_out_index() == last + 2);
   group.settle();
   CHECK(first.only() == "done 2");
@@ -243,10 +243,10 @@ TEST_CASE("a proposal waits for more until it is let go, and reads do not wait",
 TEST_CASE("with a lease a read needs no message", "[replica]") {
   Group group(3);
   const std::uint64_t leader = group.elect();
-  CHECK(group.replica(leader).readable({}));
+  CHECK(group.replica(leader).can_read_now({}));
   Recorder waiter;
   group.replica(leader).read({}, waiter);
-  group.replica(leader).pump();
+  group.replica(leader).process_ready();
   CHECK(waiter.only() == "readable");
   CHECK(group.at(leader).outbox.empty());
 }
@@ -256,7 +256,7 @@ TEST_CASE("without a lease a read asks a majority (thesis 6.4)", "[replica]") {
   group.run_for(3'000);
   std::uint64_t leader = 1;
   while (!group.replica(leader).raft().is_leader()) ++leader;
-  CHECK_FALSE(group.replica(leader).readable({}));
+  CHECK_FALSE(group.replica(leader).can_read_now({}));
   Recorder alone;
   group.cut_off = {NodeId{leader}};
   group.replica(leader).read({}, alone);
@@ -274,7 +274,7 @@ TEST_CASE("a read waits until what was committed before it is applied (class 3)"
   Recorder write;
   group.replica(leader).propose("x", write);
   group.settle();  // committed, not applied
-  CHECK_FALSE(group.replica(leader).readable({}));
+  CHECK_FALSE(group.replica(leader).can_read_now({}));
   Recorder read;
   group.replica(leader).read({}, read);
   group.settle();
@@ -295,8 +295,8 @@ TEST_CASE("a read waits for its caller's own writes, committed or not", "[replic
   group.replica(1).read(index, own);
   group.replica(1).read({}, other);
   group.settle();
-  CHECK_FALSE(group.replica(1).readable(index));
-  CHECK(group.replica(1).readable({}));
+  CHECK_FALSE(group.replica(1).can_read_now(index));
+  CHECK(group.replica(1).can_read_now({}));
   CHECK(own.heard.empty());
   CHECK(other.only() == "readable");
   group.at(1).disk_stalls = false;
@@ -320,7 +320,7 @@ TEST_CASE("an own write that another leader overwrote keeps no read waiting", "[
   }
   REQUIRE(group.elect() == first);
   REQUIRE(group.replica(first).raft().log().last_index() < last);
-  CHECK(group.replica(first).readable(last));
+  CHECK(group.replica(first).can_read_now(last));
   Recorder read;
   group.replica(first).read(last, read);
   group.settle();
@@ -333,7 +333,7 @@ TEST_CASE("a leader cut off serves no read, and those that wait hear so (classes
   const std::uint64_t leader = group.elect();
   group.cut_off = {NodeId{leader}};
   group.run_for(300);  // the lease is over, leadership not yet
-  CHECK_FALSE(group.replica(leader).readable({}));
+  CHECK_FALSE(group.replica(leader).can_read_now({}));
   Recorder read;
   group.replica(leader).read({}, read);
   group.run_for(kElectionTimeoutMaxMs + kTickMs);
@@ -344,9 +344,9 @@ TEST_CASE("a leader cut off serves no read, and those that wait hear so (classes
 TEST_CASE("a process that slept has no lease when it wakes (class 5)", "[replica]") {
   Group group(3);
   const std::uint64_t leader = group.elect();
-  REQUIRE(group.replica(leader).readable({}));
+  REQUIRE(group.replica(leader).can_read_now({}));
   group.clock.now += 30'000;
-  CHECK_FALSE(group.replica(leader).readable({}));
+  CHECK_FALSE(group.replica(leader).can_read_now({}));
 }
 
 TEST_CASE("a read that waits too long is told timeout, once", "[replica]") {
@@ -429,7 +429,7 @@ TEST_CASE("a storage failure ends all waiting requests, and later ones are refus
   Recorder read;
   const Index index = group.replica(1).propose("x", write);
   group.replica(1).read(index, read);
-  group.replica(1).abandon();
+  group.replica(1).on_disk_failed();
   CHECK(write.last == Refusal::kUnknown);
   CHECK(read.last == Refusal::kStorage);
   Recorder late_write;
@@ -438,7 +438,7 @@ TEST_CASE("a storage failure ends all waiting requests, and later ones are refus
   group.replica(1).read({}, late_read);
   CHECK(late_write.last == Refusal::kStorage);
   CHECK(late_read.last == Refusal::kStorage);
-  CHECK_FALSE(group.replica(1).readable({}));
+  CHECK_FALSE(group.replica(1).can_read_now({}));
   for (const Recorder* waiter : {&write, &read, &late_write, &late_read}) {
     CHECK(waiter->heard.size() == 1);
   }
@@ -465,7 +465,7 @@ TEST_CASE("leadership is handed over without an election timeout, and proposals 
   Recorder waiter;
   CHECK(group.replica(leader).propose("x", waiter) == Index{});
   CHECK(waiter.last == Refusal::kNotLeader);
-  CHECK_FALSE(group.replica(leader).readable({}));
+  CHECK_FALSE(group.replica(leader).can_read_now({}));
   group.settle();
   CHECK(group.replica(heir).raft().is_leader());
 }
@@ -527,7 +527,7 @@ TEST_CASE("members are changed by the leader, one change at a time (§6)", "[rep
   CHECK(group.replica(leader).change_members(founders, {}) == raft::ProposeStatus::kChanging);
   group.run_for(300);
   CHECK(group.replica(leader).change_members(founders, {{4}}) == raft::ProposeStatus::kUnchanged);
-  group.replica(leader).abandon();
+  group.replica(leader).on_disk_failed();
   CHECK(group.replica(leader).change_members(founders, {}) == raft::ProposeStatus::kNotLeader);
 }
 
@@ -602,7 +602,7 @@ struct Left {
   // The owner puts the snapshot in the place of log and state.
   void install() {
     group.at(behind).disk.clear();
-    group.replica(behind).on_installed();
+    group.replica(behind).on_snapshot_installed();
     group.replica(leader).on_snapshot_ended(NodeId{behind}, snapshot.last_included_index);
   }
 
@@ -635,7 +635,7 @@ TEST_CASE("a snapshot takes the place of the log, and the log goes on behind it 
           "[replica][snapshot]") {
   Left left;
   Replica& replica = left.group.replica(left.behind);
-  REQUIRE(replica.begin_install(left.snapshot));
+  REQUIRE(replica.begin_snapshot_install(left.snapshot));
   left.write(3);
   CHECK(left.group.at(left.behind).applied.empty());
   CHECK(replica.raft().last_applied() < left.snapshot.last_included_index);
@@ -657,31 +657,31 @@ TEST_CASE("what is ready goes to the disk before a snapshot takes the place of t
   const NodeId other{left.behind % 3 + 1};
   node.replica->receive({other, NodeId{left.behind}, term, heartbeat});
   REQUIRE(node.writes.empty());
-  REQUIRE(node.replica->begin_install(left.snapshot));
+  REQUIRE(node.replica->begin_snapshot_install(left.snapshot));
   CHECK(node.writes.size() == 1);
 }
 
 TEST_CASE("a snapshot that brings nothing is not taken in", "[replica][snapshot]") {
   Left left;
-  CHECK_FALSE(left.group.replica(left.leader).begin_install(left.snapshot));
+  CHECK_FALSE(left.group.replica(left.leader).begin_snapshot_install(left.snapshot));
   const std::uint64_t abreast = 6 - left.leader - left.behind;
-  CHECK_FALSE(left.group.replica(abreast).begin_install(left.snapshot));
+  CHECK_FALSE(left.group.replica(abreast).begin_snapshot_install(left.snapshot));
   Replica& replica = left.group.replica(left.behind);
-  REQUIRE(replica.begin_install(left.snapshot));
-  CHECK_FALSE(replica.begin_install(left.snapshot));  // it is at it
+  REQUIRE(replica.begin_snapshot_install(left.snapshot));
+  CHECK_FALSE(replica.begin_snapshot_install(left.snapshot));  // it is at it
   left.install();
-  CHECK_FALSE(replica.begin_install(left.snapshot));  // it has it
+  CHECK_FALSE(replica.begin_snapshot_install(left.snapshot));  // it has it
   left.group.run_for(500);
-  replica.abandon();
+  replica.on_disk_failed();
   raft::Snapshot newer = left.snapshot;
   newer.last_included_index = newer.last_included_index + 1'000;
-  CHECK_FALSE(replica.begin_install(newer));
+  CHECK_FALSE(replica.begin_snapshot_install(newer));
 }
 
 TEST_CASE("a node that installs a snapshot does not stand for election, and then does again",
           "[replica][snapshot]") {
   Left left;
-  REQUIRE(left.group.replica(left.behind).begin_install(left.snapshot));
+  REQUIRE(left.group.replica(left.behind).begin_snapshot_install(left.snapshot));
   const std::uint64_t abreast = 6 - left.leader - left.behind;
   left.group.cut_off = {NodeId{left.leader}, NodeId{abreast}};
   left.group.run_for(5'000);

@@ -42,9 +42,9 @@ struct VirtualClock final : Clock {
 };
 
 struct Deaf final : Waiter {
-  void done(const Outcome&) override {}
-  void readable() override {}
-  void failed(Refusal) override {}
+  void on_done(const Outcome&) override {}
+  void on_readable() override {}
+  void on_failed(Refusal) override {}
 };
 
 // Takes rows and forgets them.
@@ -92,7 +92,8 @@ class Offered final : public peer_tests::Recorder {
     }
   }
 
-  void on_snapshot_offer(SnapshotOffer offer, std::function<void(SnapshotAnswer)> answer) override {
+  void on_snapshot_offer(SnapshotOffer offer,
+                         std::function<void(SnapshotOfferDecision)> answer) override {
     const std::lock_guard lock(mutex_);
     const Index index = offer.metadata.snapshot.last_included_index;
     indexes_.push_back(index);
@@ -115,11 +116,11 @@ class Offered final : public peer_tests::Recorder {
   std::mutex mutex_;
   Does does_ = Does::kHold;
   std::vector<Index> indexes_;
-  std::vector<std::pair<Index, std::function<void(SnapshotAnswer)>>> held_;
+  std::vector<std::pair<Index, std::function<void(SnapshotOfferDecision)>>> held_;
 };
 
-Membership::Self own_identity() {
-  Membership::Self self;
+Membership::LocalNodeInfo own_identity() {
+  Membership::LocalNodeInfo self;
   self.node_id = kSelf;
   self.incarnation = 11;
   return self;
@@ -156,9 +157,10 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
     start_peers();
     exchange_ = std::make_unique<SnapshotExchange>(
         options,
-        SnapshotExchange::Environment{*store_, sender_.get(), membership_, clock_,
-                                      [this](std::function<void()> work) { post(std::move(work)); },
-                                      [this](NodeId) { return peer_tests::at(receiver_->port()); }},
+        SnapshotExchange::Dependencies{
+            *store_, sender_.get(), membership_, clock_,
+            [this](std::function<void()> work) { post(std::move(work)); },
+            [this](NodeId) { return peer_tests::at(receiver_->port()); }},
         lines_.log);
     raft::Config config;
     config.id = kSelf;
@@ -166,7 +168,7 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
     config.applied_tail_size_bytes = 1;  // what was cut off the disk is in no memory either
     replica_ = std::make_unique<Replica>(
         kData, config, std::move(*restored), 5'000,
-        Replica::Environment{clock_, *store_, *this, *store_, *exchange_, *this});
+        Replica::Dependencies{clock_, *store_, *this, *store_, *exchange_, *this});
     exchange_->set_replicas({{kData, replica_.get()}});
     store_->start(*this);
   }
@@ -227,7 +229,7 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
     for (std::size_t i = 0; i < count; ++i) {
       const std::string key = "k" + std::to_string(next_key_++);
       replica_->propose(set_operation(key, std::string(value_size_bytes, 'v')), deaf_);
-      replica_->pump();
+      replica_->process_ready();
     }
     const Index last = last_index();
     REQUIRE(pass_until([&] { return raft().last_applied() >= last; }));
@@ -278,10 +280,10 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
     post([this, last, outcomes = std::move(outcomes)] { replica_->on_applied(last, outcomes); });
   }
   void on_fetched(GroupId, NodeId peer, Term term, std::vector<raft::Entry> entries) override {
-    post([this, peer, term, entries] { replica_->on_fetched(peer, term, entries); });
+    post([this, peer, term, entries] { replica_->on_entries_fetched(peer, term, entries); });
   }
   void on_log_cut(GroupId group, Index first_index) override {
-    post([this, group, first_index] { exchange_->handle_log_compacted(group, first_index); });
+    post([this, group, first_index] { exchange_->on_log_compacted(group, first_index); });
   }
   void on_installed(GroupId group, const MachineState&) override {
     post([this, group] { exchange_->on_snapshot_installed(group); });
@@ -306,14 +308,14 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
     post(
         [this, reply, term = message.term] { replica_->receive({kFollower, kSelf, term, reply}); });
   }
-  void leadership_changed(GroupId) override {}
+  void on_leadership_changed(GroupId) override {}
 
  private:
   void start_peers() {
     const auto start = [this](std::uint64_t id, PeerEvents& events) {
       PeerOptions options = peer_tests::options_of(id, 0, {});
       options.rpc_timeout_ms = 600'000;  // tests hold offers, and this timeout counts real time
-      auto started = Peers::start(options, events, lines_.log);
+      auto started = GrpcNetwork::start(options, events, lines_.log);
       REQUIRE(started);
       return std::move(*started);
     };
@@ -329,7 +331,7 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
   }
   // What has come in; false: nothing did, for so long.
   bool turn(std::chrono::milliseconds patience) {
-    replica_->pump();
+    replica_->process_ready();
     std::deque<std::function<void()>> work;
     {
       std::unique_lock lock(mutex_);
@@ -338,7 +340,7 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
     }
     for (const auto& each : work) {
       each();
-      replica_->pump();
+      replica_->process_ready();
     }
     return !work.empty();
   }
@@ -351,14 +353,14 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
   std::condition_variable wake_;
   std::deque<std::function<void()>> work_;
   Membership membership_{own_identity(), {{kSelf, "a:1"}, {kFollower, "b:2"}}};
-  SystemMachine system_machine_;
-  KeyValueMachine data_machine_;
+  SystemStateMachine system_machine_;
+  KeyValueStateMachine data_machine_;
   std::unique_ptr<Store> store_;
   peer_tests::Recorder own_events_{kSelf.value};
   std::unique_ptr<SnapshotExchange> exchange_;
   std::unique_ptr<Replica> replica_;
-  std::unique_ptr<Peers> receiver_;
-  std::unique_ptr<Peers> sender_;
+  std::unique_ptr<GrpcNetwork> receiver_;
+  std::unique_ptr<GrpcNetwork> sender_;
   std::size_t next_key_ = 0;
 };
 
@@ -691,7 +693,8 @@ TEST_CASE(
   offer.message = {kData,
                    {kFollower, kSelf, Term{3}, raft::InstallSnapshot{offer.metadata.snapshot}}};
   std::shared_ptr<SnapshotWriter> writer;
-  site.exchange().offered(offer, [&](const SnapshotAnswer& answer) { writer = answer.writer; });
+  site.exchange().on_snapshot_offered(
+      offer, [&](const SnapshotOfferDecision& answer) { writer = answer.writer; });
   REQUIRE(site.pass_until([&] { return writer != nullptr; }));
   const std::weak_ptr<SnapshotWriter> same = writer;
   site.exchange().on_connection_lost(kData, same.lock(), "the older stream's end, heard late");

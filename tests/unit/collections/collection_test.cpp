@@ -1,4 +1,4 @@
-// collections/collection.hpp, sorted_set.hpp and sweep(): random operations against
+// collections/collection.hpp, sorted_set.hpp and find_garbage_rows(): random operations against
 // std containers while a collection grows into a tree and shrinks again, and what is left to sweep.
 #include "seshat/collections/collection.hpp"
 
@@ -28,7 +28,7 @@ using collections::Collection;
 using collections::CollectionId;
 using collections::Direction;
 using collections::Element;
-using collections::Order;
+using collections::ElementOrder;
 using collections::SortedSet;
 
 // A key whose value is a collection, changed as commands change it: opened, changed and stored.
@@ -39,7 +39,7 @@ struct Key {
 
   [[nodiscard]] CollectionId new_id() { return {1, 0, ++ids}; }
   template <class Change>
-  void change(Order order, Change change) {
+  void change(ElementOrder order, Change change) {
     Collection collection(batch, data, order, [this] { return new_id(); });
     change(collection);
     store(collection);
@@ -51,15 +51,15 @@ struct Key {
     store(set.collection());
   }
   void store(Collection& collection) {
-    const auto before = collections::read_header(data);
+    const auto before = collections::decode_tree_header(data);
     data = collection.encoded();
     REQUIRE(!collection.failed());
-    const auto after = collections::read_header(data);
+    const auto after = collections::decode_tree_header(data);
     if (before && (!after || after->id != before->id)) {
-      batch.put(collections::collection_key(collections::kGarbagePrefix, before->id), "1");
+      batch.put(collections::row_key_prefix(collections::kGarbagePrefix, before->id), "1");
     }
   }
-  [[nodiscard]] bool is_tree() const { return collections::read_header(data).has_value(); }
+  [[nodiscard]] bool is_tree() const { return collections::decode_tree_header(data).has_value(); }
 };
 
 // Removes what is left to the sweep, `most` rows at a time.
@@ -70,8 +70,8 @@ void sweep_all(Key& key, std::size_t most) {
       if (row[0] == collections::kGarbagePrefix) garbage = row;
     }
     if (garbage.empty()) break;
-    collections::SweepResult found;
-    REQUIRE(collections::sweep(key.batch, garbage, most, found) == Lookup::kFound);
+    collections::GarbageRows found;
+    REQUIRE(collections::find_garbage_rows(key.batch, garbage, most, found) == Lookup::kFound);
     REQUIRE(!found.rows.empty());
     for (const std::string& row : found.rows) key.batch.erase(row);
   }
@@ -93,7 +93,7 @@ TEST_CASE("a hash that shrinks may have an element that is on disk only", "[coll
   Key key;
   const std::string large(1000, 'x');
   const auto name = [](int i) { return "field " + std::to_string(i); };
-  key.change(Order::kHash, [&](Collection& hash) {
+  key.change(ElementOrder::kHash, [&](Collection& hash) {
     hash.put("large", large);
     for (int i = 0; i < 500; ++i) hash.put(name(i), "value");
   });
@@ -102,10 +102,10 @@ TEST_CASE("a hash that shrinks may have an element that is on disk only", "[coll
     if (value.find(large) != value.npos) key.batch.cold.insert(row);
   }
   REQUIRE(key.batch.cold.size() == 1);
-  Collection hash(key.batch, key.data, Order::kHash, [&] { return key.new_id(); });
+  Collection hash(key.batch, key.data, ElementOrder::kHash, [&] { return key.new_id(); });
   for (int i = 0; i < 500; ++i) CHECK(hash.erase(name(i)));
   (void)hash.encoded();
-  CHECK(hash.problem() == Lookup::kNotInMemory);
+  CHECK(hash.read_status() == Lookup::kNotInMemory);
 }
 
 TEST_CASE("a hash grows into a tree, shrinks again, and loses nothing", "[collections]") {
@@ -119,7 +119,7 @@ TEST_CASE("a hash grows into a tree, shrinks again, and loses nothing", "[collec
     const std::string field = "field" + std::to_string(random() % 250);
     const std::string value(random() % 50 == 0 ? 2000 : random() % 30, 'v');
     const bool grows = step / 800 % 2 == 0;
-    key.change(Order::kHash, [&](Collection& hash) {
+    key.change(ElementOrder::kHash, [&](Collection& hash) {
       if (random() % 10 < (grows ? 8U : 1U)) {
         REQUIRE(hash.put(field, value) == !model.contains(field));
         model[field] = value;
@@ -132,7 +132,7 @@ TEST_CASE("a hash grows into a tree, shrinks again, and loses nothing", "[collec
     was_tree = key.is_tree();
   }
   CHECK(forms >= 3);
-  Collection hash(key.batch, key.data, Order::kHash);
+  Collection hash(key.batch, key.data, ElementOrder::kHash);
   Pairs found = all_of(hash);
   std::sort(found.begin(), found.end());
   CHECK(found == Pairs(model.begin(), model.end()));
@@ -149,7 +149,7 @@ TEST_CASE("many fields at once change what one after the other would", "[collect
       chosen.emplace_back("field" + std::to_string(random() % 700), std::to_string(random() % 3));
     }
     const std::size_t before = model.size();
-    key.change(Order::kHash, [&](Collection& hash) {
+    key.change(ElementOrder::kHash, [&](Collection& hash) {
       if (step / 50 % 2 == 0) {
         std::vector<Element> elements;
         for (const auto& [field, value] : chosen) {
@@ -166,7 +166,7 @@ TEST_CASE("many fields at once change what one after the other would", "[collect
         REQUIRE(hash.erase_all(fields) == before - model.size());
       }
     });
-    Collection hash(key.batch, key.data, Order::kHash);
+    Collection hash(key.batch, key.data, ElementOrder::kHash);
     Pairs found = all_of(hash);
     std::sort(found.begin(), found.end());
     REQUIRE(found == Pairs(model.begin(), model.end()));
@@ -175,10 +175,10 @@ TEST_CASE("many fields at once change what one after the other would", "[collect
 
 TEST_CASE("a small hash keeps the order in which fields were added", "[collections]") {
   Key key;
-  key.change(Order::kHash, [](Collection& hash) {
+  key.change(ElementOrder::kHash, [](Collection& hash) {
     for (const char* field : {"z", "a", "m", "z"}) hash.put(field, "1");
   });
-  Collection hash(key.batch, key.data, Order::kHash);
+  Collection hash(key.batch, key.data, ElementOrder::kHash);
   CHECK(all_of(hash) == Pairs{{"z", "1"}, {"a", "1"}, {"m", "1"}});
   CHECK(key.batch.rows.empty());
 }
@@ -186,17 +186,17 @@ TEST_CASE("a small hash keeps the order in which fields were added", "[collectio
 TEST_CASE("a scan visits every element that is there all the time", "[collections]") {
   Key key;
   std::mt19937 random(4);
-  key.change(Order::kHash, [](Collection& set) {
+  key.change(ElementOrder::kHash, [](Collection& set) {
     for (int i = 0; i < 3000; ++i) set.put("stays" + std::to_string(i), "");
   });
   std::set<std::string> seen;
   std::uint64_t cursor = 0;
   int calls = 0;
   do {
-    Collection set(key.batch, key.data, Order::kHash);
+    Collection set(key.batch, key.data, ElementOrder::kHash);
     cursor = set.scan(cursor, 50, [&](const Element& element) { seen.emplace(element.key); });
     REQUIRE(cursor < 1ULL << 53);  // clients may keep it in a double
-    key.change(Order::kHash, [&](Collection& changing) {
+    key.change(ElementOrder::kHash, [&](Collection& changing) {
       for (int i = 0; i < 20; ++i) changing.put("comes" + std::to_string(random() % 500), "");
       for (int i = 0; i < 20; ++i) changing.erase("comes" + std::to_string(random() % 500));
     });
@@ -212,11 +212,12 @@ TEST_CASE("scores keep their order as keys", "[collections]") {
   const std::vector<double> scores = {-infinity, -1e300, -2.5, -1,    -5e-324, 0,
                                       5e-324,    1,      1.5,  1e300, infinity};
   for (std::size_t i = 0; i < scores.size(); ++i) {
-    CHECK(collections::score_of(collections::score_key(scores[i], "m")) == scores[i]);
+    CHECK(collections::score_of(collections::score_member_key(scores[i], "m")) == scores[i]);
     if (i == 0) continue;
-    CHECK(collections::score_key(scores[i - 1], "z") < collections::score_key(scores[i], "a"));
+    CHECK(collections::score_member_key(scores[i - 1], "z") <
+          collections::score_member_key(scores[i], "a"));
   }
-  CHECK(collections::score_key(-0.0, "") == collections::score_key(0.0, ""));
+  CHECK(collections::score_member_key(-0.0, "") == collections::score_member_key(0.0, ""));
 }
 
 TEST_CASE("a sorted set does what an ordered std::set does", "[collections]") {
@@ -251,14 +252,14 @@ TEST_CASE("a sorted set does what an ordered std::set does", "[collections]") {
         scores.erase(member);
       }
       REQUIRE(set.size() == order.size());
-      if (set.collection().members() != nullptr) {
-        REQUIRE(set.collection().members()->size() == order.size());
+      if (set.collection().member_tree() != nullptr) {
+        REQUIRE(set.collection().member_tree()->size() == order.size());
       }
     });
     if (order.empty() || step % 20 != 0) continue;
     SortedSet set(key.batch, key.data);
     const auto one = std::next(order.begin(), static_cast<std::ptrdiff_t>(random() % order.size()));
-    const auto ranked = set.rank(one->second);
+    const auto ranked = set.rank_and_score(one->second);
     REQUIRE(ranked.has_value());
     REQUIRE(ranked->rank == static_cast<std::uint64_t>(std::distance(order.begin(), one)));
     const auto after = order.upper_bound({one->first, "\xff"});
@@ -269,19 +270,20 @@ TEST_CASE("a sorted set does what an ordered std::set does", "[collections]") {
 
 TEST_CASE("everything that a collection leaves behind is swept", "[collections]") {
   Key key;
-  key.change(Order::kPosition, [](Collection& list) {
+  key.change(ElementOrder::kPosition, [](Collection& list) {
     for (int i = 0; i < 5000; ++i) {
       list.insert_at(list.size(), {}, std::string(i % 100 == 0 ? 900 : 20, 'x'));
     }
   });
-  key.change(Order::kPosition, [](Collection& list) { list.erase_range(1000, 3500); });
-  key.change(Order::kPosition, [](Collection& list) { list.erase_range(10, 480); });
-  key.change(Order::kPosition, [](Collection& list) { list.erase_range(0, list.size() - 5); });
+  key.change(ElementOrder::kPosition, [](Collection& list) { list.erase_range(1000, 3500); });
+  key.change(ElementOrder::kPosition, [](Collection& list) { list.erase_range(10, 480); });
+  key.change(ElementOrder::kPosition,
+             [](Collection& list) { list.erase_range(0, list.size() - 5); });
   const bool is_whole = GENERATE(false, true);
   if (is_whole) {
-    const auto header = collections::read_header(key.data);
+    const auto header = collections::decode_tree_header(key.data);
     if (header) {
-      key.batch.put(collections::collection_key(collections::kGarbagePrefix, header->id), "1");
+      key.batch.put(collections::row_key_prefix(collections::kGarbagePrefix, header->id), "1");
     }
   }
   sweep_all(key, 7);  // so few that it takes many steps
@@ -289,7 +291,7 @@ TEST_CASE("everything that a collection leaves behind is swept", "[collections]"
   if (is_whole || !key.is_tree()) {
     CHECK(left == 0);
   } else {
-    Collection list(key.batch, key.data, Order::kPosition);
+    Collection list(key.batch, key.data, ElementOrder::kPosition);
     CHECK(all_of(list).size() == 5);
     CHECK(left <= 7);  // 5 elements, of which some have rows of their own
   }
@@ -297,11 +299,11 @@ TEST_CASE("everything that a collection leaves behind is swept", "[collections]"
 
 TEST_CASE("a tree that exists only during a command leaves nothing behind", "[collections]") {
   Key key;
-  key.change(Order::kPosition,
+  key.change(ElementOrder::kPosition,
              [](Collection& list) { list.insert_at(0, {}, std::string(4090, 'x')); });
   REQUIRE_FALSE(key.is_tree());
   // As XADD with MAXLEN 1
-  key.change(Order::kPosition, [](Collection& list) {
+  key.change(ElementOrder::kPosition, [](Collection& list) {
     list.insert_at(1, {}, std::string(100, 'y'));
     REQUIRE_FALSE(list.is_packed());
     list.erase_range(0, 1);
@@ -309,7 +311,7 @@ TEST_CASE("a tree that exists only during a command leaves nothing behind", "[co
   REQUIRE_FALSE(key.is_tree());
   sweep_all(key, 1000);
   CHECK(key.batch.rows.empty());
-  Collection list(key.batch, key.data, Order::kPosition);
+  Collection list(key.batch, key.data, ElementOrder::kPosition);
   CHECK(all_of(list) == Pairs{{"", std::string(100, 'y')}});
 }
 
@@ -318,15 +320,15 @@ TEST_CASE("a copy has rows of its own", "[collections]") {
   key.change_scores([](SortedSet& set) {
     for (int i = 0; i < 2000; ++i) set.put("member" + std::to_string(i), i, std::nullopt);
   });
-  auto header = collections::read_header(key.data);
+  auto header = collections::decode_tree_header(key.data);
   REQUIRE(header);
   REQUIRE(copy_pages(key.batch, *header, key.new_id()) == Lookup::kFound);
-  const std::string copy = write_header(*header, Order::kScore);
+  const std::string copy = encode_tree_header(*header, ElementOrder::kScore);
   key.change_scores([](SortedSet& set) { set.erase_range(0, 1999); });
   SortedSet set(key.batch, copy);
   CHECK(set.size() == 2000);
   CHECK(set.score("member1500") == 1500);
-  CHECK(set.rank("member7")->rank == 7);
+  CHECK(set.rank_and_score("member7")->rank == 7);
 }
 
 }  // namespace seshat::collection_test

@@ -24,10 +24,10 @@ namespace {
 
 using collections::ConsumerGroup;
 using collections::Direction;
-using collections::Fields;
-using collections::kLastStreamId;
+using collections::kMaxStreamId;
 using collections::PendingEntry;
 using collections::Stream;
+using collections::StreamEntryFields;
 using collections::StreamId;
 
 // A key whose value is a stream, changed as commands change it: opened, changed and stored.
@@ -43,7 +43,7 @@ struct Key {
     data = stream.encoded();
     REQUIRE(!stream.failed());
   }
-  [[nodiscard]] bool is_tree() const { return collections::read_header(data).has_value(); }
+  [[nodiscard]] bool is_tree() const { return collections::decode_tree_header(data).has_value(); }
 };
 
 struct ModelGroup {
@@ -63,7 +63,7 @@ struct Model {
 };
 
 std::string value_of(std::string_view fields) {
-  Fields next(fields);
+  StreamEntryFields next(fields);
   REQUIRE(next.count() == 2);
   REQUIRE(next.next() == "field");
   return std::string(next.next());
@@ -75,19 +75,19 @@ void check_pending(Stream& stream, const std::string& name, const ModelGroup& ex
   REQUIRE(group.pending_count() == expected.pending.size());
   REQUIRE(group.consumer_count() == expected.consumers.size());
   auto at = expected.pending.begin();
-  group.visit_pending({}, kLastStreamId, {}, [&](const StreamId& id, const PendingEntry& entry) {
+  group.visit_pending({}, kMaxStreamId, {}, [&](const StreamId& id, const PendingEntry& entry) {
     REQUIRE(at != expected.pending.end());
     REQUIRE(id == at->first);
-    REQUIRE(group.name_of(entry.consumer) == at->second.consumer);
+    REQUIRE(group.consumer_name(entry.consumer) == at->second.consumer);
     REQUIRE(entry.delivered_ms == at->second.delivered_ms);
-    REQUIRE(entry.deliveries == at->second.deliveries);
+    REQUIRE(entry.delivery_count == at->second.deliveries);
     ++at;
     return true;
   });
   REQUIRE(at == expected.pending.end());
   for (const auto& expected_consumer : expected.consumers) {
     const std::string& consumer = expected_consumer.first;
-    const auto known = group.consumer(consumer);
+    const auto known = group.find_consumer(consumer);
     REQUIRE(known.has_value());
     REQUIRE(known->seen_ms == expected_consumer.second);
     const auto count = std::ranges::count_if(
@@ -99,7 +99,8 @@ void check_pending(Stream& stream, const std::string& name, const ModelGroup& ex
 void check(Key& key, const Model& model) {
   Stream stream(key.batch, key.data);
   REQUIRE(stream.length() == model.entries.size());
-  REQUIRE(stream.first_id() == (model.entries.empty() ? StreamId{} : model.entries.begin()->first));
+  REQUIRE(stream.first_entry_id() ==
+          (model.entries.empty() ? StreamId{} : model.entries.begin()->first));
   REQUIRE(stream.last_entry_id() ==
           (model.entries.empty() ? StreamId{} : model.entries.rbegin()->first));
   auto at = model.entries.begin();
@@ -136,7 +137,7 @@ TEST_CASE("a stream with consumer groups does what a simple model does", "[colle
     now_ms += below(3);
     key.change([&](Stream& stream) {
       if (chance < 5) {
-        const StreamId id{now_ms, stream.head().last_id.sequence + 1};
+        const StreamId id{now_ms, stream.metadata().last_id.sequence + 1};
         const std::string value(below(30) == 0 ? 700 : below(30), 'v');
         stream.append(id, std::vector<std::string_view>{"field", value});
         model.entries.emplace(id, value);
@@ -150,17 +151,17 @@ TEST_CASE("a stream with consumer groups does what a simple model does", "[colle
         model.entries.erase(id);
       } else if (chance > 11) {
         const std::uint64_t count = std::min<std::uint64_t>(below(20), model.entries.size());
-        stream.erase_first(count);
+        stream.erase_oldest(count);
         for (std::uint64_t i = 0; i < count; ++i) model.entries.erase(model.entries.begin());
       } else if (group == model.groups.end()) {
         ConsumerGroup created(stream, name);
         REQUIRE_FALSE(created.exists());
-        created.set({}, std::nullopt);
+        created.create_or_update({}, std::nullopt);
         model.groups[name];
       } else if (chance < 9) {  // deliver the next entries
         ConsumerGroup reader(stream, name);
-        REQUIRE(reader.last_id() == group->second.last_id);
-        const std::uint32_t number = reader.add_consumer(consumer, now_ms);
+        REQUIRE(reader.last_delivered_id() == group->second.last_id);
+        const std::uint32_t number = reader.add_or_touch_consumer(consumer, now_ms);
         group->second.consumers[consumer] = now_ms;
         std::vector<StreamId> ids;
         const std::uint64_t most = below(40) + 1;
@@ -170,8 +171,8 @@ TEST_CASE("a stream with consumer groups does what a simple model does", "[colle
           group->second.pending[entry->first] = {consumer, now_ms, 1};
         }
         if (ids.empty()) return;
-        reader.deliver(ids, number, now_ms);
-        reader.set(ids.back(), std::nullopt);
+        reader.record_delivery(ids, number, now_ms);
+        reader.create_or_update(ids.back(), std::nullopt);
         group->second.last_id = ids.back();
       } else if (chance == 9 && !group->second.pending.empty()) {
         const auto entry =
@@ -184,10 +185,10 @@ TEST_CASE("a stream with consumer groups does what a simple model does", "[colle
       } else if (chance == 10 && !group->second.pending.empty()) {  // claim one
         auto& [id, entry] = *group->second.pending.begin();
         ConsumerGroup claiming(stream, name);
-        const std::uint32_t number = claiming.add_consumer(consumer, now_ms);
+        const std::uint32_t number = claiming.add_or_touch_consumer(consumer, now_ms);
         group->second.consumers[consumer] = now_ms;
         entry = {consumer, now_ms, entry.deliveries + 1};
-        claiming.assign(id, {number, now_ms, entry.deliveries}, claiming.pending(id));
+        claiming.put_pending(id, {number, now_ms, entry.deliveries}, claiming.find_pending(id));
       } else if (below(10) == 0) {
         ConsumerGroup(stream, name).erase();
         model.groups.erase(group);
@@ -199,7 +200,7 @@ TEST_CASE("a stream with consumer groups does what a simple model does", "[colle
         REQUIRE(ConsumerGroup(stream, name).erase_consumer(consumer) == erased);
       } else {  // XGROUP SETID: entries are delivered again
         group->second.last_id = {now_ms / 2, 0};
-        ConsumerGroup(stream, name).set(group->second.last_id, std::nullopt);
+        ConsumerGroup(stream, name).create_or_update(group->second.last_id, std::nullopt);
       }
     });
     trees += key.is_tree() ? 1 : 0;
@@ -216,7 +217,7 @@ TEST_CASE("an append to a large stream writes one page of each level", "[collect
     for (std::uint64_t i = 1; i <= kEntries; ++i) {
       stream.append({i, 0}, std::vector<std::string_view>{"field", "some value"});
     }
-    ConsumerGroup(stream, "group").set({}, std::nullopt);
+    ConsumerGroup(stream, "group").create_or_update({}, std::nullopt);
   });
   std::size_t pages = 0;
   for (const auto& [row, value] : key.batch.rows) pages += row[0] == collections::kPagePrefix;
@@ -243,19 +244,19 @@ TEST_CASE("what is new and the length are known without a look at the pages",
   key.batch.forget_counts();
   Stream stream(key.batch, key.data);
   CHECK(stream.length() == 1000);
-  CHECK(stream.between({1000, 1}, kLastStreamId).count == 0);
-  CHECK(stream.between({}, kLastStreamId).count == 1000);
+  CHECK(stream.range_between({1000, 1}, kMaxStreamId).count == 0);
+  CHECK(stream.range_between({}, kMaxStreamId).count == 1000);
   CHECK(key.batch.read.empty());
-  CHECK(stream.between({500, 0}, {600, 0}).count == 101);
+  CHECK(stream.range_between({500, 0}, {600, 0}).count == 101);
   CHECK_FALSE(key.batch.read.empty());
 }
 
 TEST_CASE("ids have neighbours up to the ends", "[collections][stream]") {
   constexpr std::uint64_t kMost = std::numeric_limits<std::uint64_t>::max();
-  CHECK(next(StreamId{1, kMost}) == StreamId{2, 0});
-  CHECK(previous(StreamId{2, 0}) == StreamId{1, kMost});
-  CHECK(next(kLastStreamId) == std::nullopt);
-  CHECK(previous(StreamId{}) == std::nullopt);
+  CHECK(next_stream_id(StreamId{1, kMost}) == StreamId{2, 0});
+  CHECK(previous_stream_id(StreamId{2, 0}) == StreamId{1, kMost});
+  CHECK(next_stream_id(kMaxStreamId) == std::nullopt);
+  CHECK(previous_stream_id(StreamId{}) == std::nullopt);
   CHECK(text_of(StreamId{1700000000000, 7}) == "1700000000000-7");
 }
 
@@ -267,8 +268,9 @@ TEST_CASE("damaged streams are reported, and never read beyond their bytes",
       stream.append({i, 0}, std::vector<std::string_view>{"field", "value"});
     }
     ConsumerGroup group(stream, "group");
-    group.set({}, std::nullopt);
-    group.deliver(std::vector<StreamId>{{1, 0}, {2, 0}}, group.add_consumer("ann", 5), 5);
+    group.create_or_update({}, std::nullopt);
+    group.record_delivery(std::vector<StreamId>{{1, 0}, {2, 0}},
+                          group.add_or_touch_consumer("ann", 5), 5);
   });
   const std::string whole = key.data;
   for (std::size_t size = 0; size < whole.size(); ++size) {
@@ -280,11 +282,11 @@ TEST_CASE("damaged streams are reported, and never read beyond their bytes",
         ConsumerGroup group(stream, "group");
         std::uint64_t seen = 0;
         stream.visit({0, 100}, Direction::kForward, [&](const StreamId&, std::string_view fields) {
-          Fields next(fields);
+          StreamEntryFields next(fields);
           for (std::size_t i = 0; i < next.count(); ++i) seen += next.next().size();
           return true;
         });
-        group.visit_pending({}, kLastStreamId, {},
+        group.visit_pending({}, kMaxStreamId, {},
                             [&](const StreamId&, const PendingEntry&) { return ++seen < 10'000; });
         CHECK(seen < 10'000);
       }

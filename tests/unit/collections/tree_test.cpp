@@ -26,7 +26,7 @@ using collections::Direction;
 using collections::Element;
 using collections::Entry;
 using collections::Page;
-using collections::PageNumbers;
+using collections::PageAllocator;
 using collections::PageRows;
 using collections::Tree;
 using collections::TreeRoot;
@@ -36,7 +36,7 @@ constexpr CollectionId kId{7, 1, 42};
 // A tree, its rows, and what its header stores.
 struct Fixture {
   tests::CountingBatch batch;
-  PageNumbers numbers;
+  PageAllocator numbers;
   TreeRoot root;
   PageRows rows{batch, kId, numbers};
   Tree tree{rows, root};
@@ -53,7 +53,7 @@ struct Fixture {
 };
 
 std::string page_key(std::uint64_t page) {
-  std::string key = collections::collection_key(collections::kPagePrefix, kId);
+  std::string key = collections::row_key_prefix(collections::kPagePrefix, kId);
   collections::append_page_number(key, page);
   return key;
 }
@@ -116,7 +116,7 @@ void check_tree(const Fixture& f) {
   for (const auto& [key, value] : f.batch.rows) {
     if (key[0] != collections::kGarbagePrefix) continue;
     ++garbage;
-    const std::string_view page = std::string_view(key).substr(collections::kCollectionKeyBytes);
+    const std::string_view page = std::string_view(key).substr(collections::kRowKeyPrefixBytes);
     collect(collect, read_big_endian(page));
   }
   REQUIRE(reached.size() + garbage == f.batch.rows.size());
@@ -158,7 +158,7 @@ TEST_CASE("a tree with keys does what std::map does", "[collections][tree]") {
       const auto most = static_cast<std::uint64_t>(model.size()) - first;
       model.erase(from, std::next(from, std::min(count, most)));
     }
-    const Tree::Position place = f.tree.find(key);
+    const Tree::SearchResult place = f.tree.find(key);
     const auto lower = model.lower_bound(key);
     REQUIRE(place.rank == static_cast<std::uint64_t>(std::distance(model.begin(), lower)));
     REQUIRE(place.found == model.contains(key));
@@ -325,7 +325,7 @@ TEST_CASE("a read of a row that is on disk only is passed up", "[collections][tr
   Tree tree(rows, f.root);
   CHECK_FALSE(tree.find("00000007").found);
   CHECK(rows.failed());
-  CHECK(rows.problem() == Lookup::kNotInMemory);
+  CHECK(rows.read_status() == Lookup::kNotInMemory);
 }
 
 TEST_CASE("damaged pages are found, and end no process", "[collections][tree]") {

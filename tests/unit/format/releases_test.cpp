@@ -60,29 +60,30 @@ TEST_CASE("each version is newer than the one before, and its formats, too", "[f
     const Release& before = kReleases[i - 1];
     const Release& release = kReleases[i];
     INFO(release.version);
-    CHECK(is_older(before.version, release.version));
-    CHECK(before.record <= release.record);
-    CHECK(before.operation <= release.operation);
-    CHECK(before.protocol <= release.protocol);
+    CHECK(is_older_version(before.version, release.version));
+    CHECK(before.record_version <= release.record_version);
+    CHECK(before.operation_version <= release.operation_version);
+    CHECK(before.protocol_version <= release.protocol_version);
   }
-  CHECK(is_older("0.9.9", "0.10.0"));
-  CHECK(is_older("", "0.1.0"));
-  CHECK_FALSE(is_older("1.0.0", "1.0.0"));
+  CHECK(is_older_version("0.9.9", "0.10.0"));
+  CHECK(is_older_version("", "0.1.0"));
+  CHECK_FALSE(is_older_version("1.0.0", "1.0.0"));
 }
 
 TEST_CASE("an older release reads newer data only if no format has changed", "[format]") {
-  CHECK(can_read("1.1.0", "1.0.0"));
-  CHECK_FALSE(can_read("1.0.0", "1.1.0"));
-  CHECK(can_read("1.0.0", "1.0.99"));
-  CHECK_FALSE(can_read("1.0.0", "99.0.0"));
+  CHECK(can_read_data_of("1.1.0", "1.0.0"));
+  CHECK_FALSE(can_read_data_of("1.0.0", "1.1.0"));
+  CHECK(can_read_data_of("1.0.0", "1.0.99"));
+  CHECK_FALSE(can_read_data_of("1.0.0", "99.0.0"));
 }
 
 TEST_CASE("docs/compatibility.md lists the formats of every version", "[format]") {
   const std::string page = read("docs/compatibility.md");
   for (const Release& release : kReleases) {
-    const std::string row =
-        "| " + std::string(release.version) + " | " + std::to_string(release.record) + " | " +
-        std::to_string(release.operation) + " | " + std::to_string(release.protocol) + " |";
+    const std::string row = "| " + std::string(release.version) + " | " +
+                            std::to_string(release.record_version) + " | " +
+                            std::to_string(release.operation_version) + " | " +
+                            std::to_string(release.protocol_version) + " |";
     CHECK_THAT(page, ContainsSubstring(row));
   }
 }

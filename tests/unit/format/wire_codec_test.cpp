@@ -86,7 +86,7 @@ class Random {
     if (one_in(2)) state.configuration_index = Index{number()};
     if (state.configuration_index != Index{}) state.configuration = configuration();
     for (std::size_t i = below(4); i > 0; --i) {
-      state.databases[below(one_in(2) ? kDatabases : kMaxDatabases)] = {
+      state.databases[below(one_in(2) ? kStandardDatabaseCount : kMaxDatabases)] = {
           static_cast<std::uint32_t>(number()), number(), number()};
       state.next_database_number = 1 + static_cast<std::uint32_t>(below(1000));
       state.last_creation = Index{number()};
@@ -144,7 +144,7 @@ class Random {
     if (one_in(4)) frame.body_size_bytes = number();
     if (one_in(4)) frame.piece = text();
     for (std::uint64_t i = one_in(4) ? below(3) : 0; i > 0; --i) {
-      const auto kind = static_cast<PublishedKind>(below(7));
+      const auto kind = static_cast<PubSubMessageKind>(below(7));
       frame.published.push_back(
           {kind, number(), number(), text(), Index{number()}, GroupId{number()}});
     }
@@ -241,7 +241,7 @@ std::string nanopb_field(const StoredValue& value) {
 
 std::string nanopb_field(const Operation& operation) {
   return protobuf::encode<proto::Operation>(
-      Versioned<Operation>{operation, operation_version_of(operation.type)});
+      Versioned<Operation>{operation, min_operation_version(operation.type)});
 }
 
 std::string nanopb_field(const std::vector<raft::Entry>& entries) {
@@ -249,7 +249,7 @@ std::string nanopb_field(const std::vector<raft::Entry>& entries) {
   struct Row : Versioned<raft::Entry> {
     std::string data = {};
     std::vector<std::string> followed_by = {};
-  } row{{first, entries.size() > 1 ? 6 : codec::version_of(first)}};
+  } row{{first, entries.size() > 1 ? 6 : codec::record_version_of(first)}};
   if (first.data) row.data = *first.data;
   if (first.configuration)
     row.data = protobuf::encode<proto::RaftConfiguration>(*first.configuration);
@@ -261,14 +261,14 @@ std::string nanopb_field(const std::vector<raft::Entry>& entries) {
 std::string nanopb_field(const MachineState& state) {
   struct Flat : Versioned<MachineState> {
     std::optional<raft::Configuration> configuration = {};
-    std::vector<codec::IndexedDatabase> databases = {};
+    std::vector<codec::DatabaseStateWithIndex> databases = {};
   } flat{{state}};
   if (state.configuration_index != Index{}) flat.configuration = state.configuration;
   flat.version = 6;
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
     if (database != DatabaseState{i}) flat.databases.push_back({i, database});
   });
-  if (!has_database_state(state)) flat.next_database_number = 0;
+  if (!must_store_database_states(state)) flat.next_database_number = 0;
   return protobuf::encode<proto::MachineState>(flat);
 }
 
@@ -280,7 +280,7 @@ std::string nanopb_field(const Frame& frame) {
         shard_reports{}, sql_reports{}, sql_tunnels{};
   } flat{frame};
   for (const PeerMessage& message : frame.messages) {
-    const codec::FlatMessageView written = codec::detail::flat(message);
+    const codec::FlatMessageView written = codec::detail::flatten_message(message);
     flat.messages.push_back({written});
     for (const raft::Entry& entry : written.entries)
       flat.messages.back().entries.push_back(nanopb_field(std::vector{entry}));
@@ -302,8 +302,9 @@ std::string nanopb_field(const Frame& frame) {
 // The fields of a message, by their numbers.
 std::map<std::uint32_t, std::string> fields_of(std::string_view bytes) {
   std::map<std::uint32_t, std::string> fields;
-  for (wire::Reader in(bytes); in.next(); bytes.remove_prefix(bytes.size() - in.left_bytes())) {
-    fields[in.field()] += bytes.substr(0, bytes.size() - in.left_bytes());
+  for (wire::Reader in(bytes); in.next();
+       bytes.remove_prefix(bytes.size() - in.remaining_bytes())) {
+    fields[in.field_number()] += bytes.substr(0, bytes.size() - in.remaining_bytes());
   }
   return fields;
 }

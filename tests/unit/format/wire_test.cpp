@@ -41,7 +41,7 @@ template <class T>
 std::optional<T> last(std::string_view bytes) {
   wire::Reader in(bytes);
   T value{};
-  while (in.next()) in.take(value);
+  while (in.next()) in.read_value(value);
   return in.ok() ? std::optional<T>(value) : std::nullopt;
 }
 
@@ -93,7 +93,7 @@ TEST_CASE("a Size counts what a Writer writes", "[wire]") {
   };
   for (int shift = 0; shift < 64; ++shift) {
     for (const std::uint64_t n : {kMax >> shift, std::uint64_t{1} << shift}) {
-      wire::Size size;
+      wire::SizeCounter size;
       put(size, n);
       std::string text = "before";
       {
@@ -115,8 +115,8 @@ TEST_CASE("numbers that no bytes come between are written in their order, howeve
   for (std::uint32_t field = 1; field <= 100; ++field) {
     REQUIRE(in.next());
     std::uint64_t number = 0;
-    in.take(number);
-    CHECK(in.field() == field);
+    in.read_value(number);
+    CHECK(in.field_number() == field);
     CHECK(number == kMax - field);
   }
   CHECK_FALSE(in.next());
@@ -143,9 +143,9 @@ TEST_CASE("fields are read in any order, and those that nobody takes are skipped
   std::string_view data;
   std::uint64_t number = 0;
   while (in.next()) {
-    fields.push_back(in.field());
-    if (in.field() == 5) in.take(data);
-    if (in.field() == 1) in.take(number);
+    fields.push_back(in.field_number());
+    if (in.field_number() == 5) in.read_value(data);
+    if (in.field_number() == 1) in.read_value(number);
   }
   CHECK(in.ok());
   CHECK(fields == std::vector<std::uint32_t>{5, 9, 10, 100, 1, 5, 15});
@@ -211,7 +211,7 @@ TEST_CASE("what was refused stays refused", "[wire]") {
   const std::string bytes = bytes_of({0x08, 1, 0x08, 2});
   wire::Reader in(bytes);
   REQUIRE(in.next());
-  in.refuse();
+  in.mark_invalid();
   CHECK_FALSE(in.next());
   CHECK_FALSE(in.ok());
 }

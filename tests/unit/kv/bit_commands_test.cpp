@@ -171,8 +171,8 @@ TEST_CASE("a thread that must not take long leaves a large LCS to another one", 
   const auto run = [&](std::vector<std::string_view> args, bool is_urgent) {
     ReadScratch scratch;
     ReadCall call{r.map, args, 0, scratch, ReadTimes{}};
-    call.first_key = kNoKey;
-    call.budget.is_urgent = is_urgent;
+    call.first_key = kNoKeyPosition;
+    call.budget.must_finish_quickly = is_urgent;
     std::string bytes;
     resp::Writer reply(bytes, resp::Protocol::kResp2);
     const Lookup lookup = string_commands::lcs(call, reply);
@@ -190,12 +190,12 @@ TEST_CASE("LCS ends if its strings exceed the limit of a transaction", "[lcs][co
   for (const std::uint64_t max_read_bytes : {0, 10}) {  // less than the first string, and than both
     ReadScratch scratch;
     ReadCall call{r.map, args, 0, scratch, ReadTimes{}};
-    call.first_key = kNoKey;
+    call.first_key = kNoKeyPosition;
     call.budget = {100, max_read_bytes};
     std::string bytes;
     resp::Writer reply(bytes, resp::Protocol::kResp2);
     CHECK(string_commands::lcs(call, reply) == Lookup::kFound);
-    CHECK(scratch.is_exceeded);
+    CHECK(scratch.is_budget_exceeded);
   }
 }
 

@@ -31,7 +31,7 @@ std::uint64_t steps_of(ClusterVersion version, const ScriptReplica::Words& comma
   ScriptReplica replica;
   replica.cluster_version = version;
   replica.apply(command);
-  return replica.machine.applied_steps();
+  return replica.machine.total_work_steps();
 }
 
 }  // namespace

@@ -69,9 +69,9 @@ TEST_CASE("a key that is repeated in one command is read once", "[collections][c
         Repeated{"ZDIFF 1000 z", " z"}, Repeated{"ZUNION 999", " z", " AGGREGATE MAX"}}) {
     INFO(command);
     for (int i = 0; i < 999; ++i) command += key;
-    const LimitedMap limited(r.map, 1 << 20);
+    const BudgetedMap limited(r.map, 1 << 20);
     CHECK_FALSE(r.read_from(limited, command.append(options)).empty());
-    CHECK_FALSE(limited.is_exceeded());
+    CHECK_FALSE(limited.is_over_budget());
   }
 }
 
@@ -421,7 +421,7 @@ TEST_CASE("SORT counts the names that it makes from a pattern", "[collections][c
   Replica r;
   fill(r, "rpush", "l", 2000);
   const std::string line = "sort_ro l alpha get " + std::string(10'000, 'p') + "*";
-  (void)r.read_from(LimitedMap(r.map, 10 << 20), line);
+  (void)r.read_from(BudgetedMap(r.map, 10 << 20), line);
   CHECK(r.lookup == Lookup::kNotInMemory);
 }
 

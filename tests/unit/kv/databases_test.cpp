@@ -49,7 +49,7 @@ class Replica1 {
                             std::make_shared<const std::string>(codec::encode(operation))};
     auto outcomes = machine.apply(batch, {entry});
     REQUIRE(outcomes);
-    machine.committed();
+    machine.on_batch_visible();
     return outcomes->at(0);
   }
   // In a database, as a client that has selected it.
@@ -70,14 +70,14 @@ class Replica1 {
     resp::Writer reply(bytes, resp::Protocol::kResp3);
     ReadScratch scratch;
     ReadCall call{rows, words, 0, scratch, ReadTimes{time_ms, time_ms}};
-    call.first_key = kNoKey;
+    call.first_key = kNoKeyPosition;
     call.database = database;
-    call.number = machine.databases().number(database);
+    call.database_number = machine.database_numbers().storage_number(database);
     REQUIRE(command->read(call, reply) == Lookup::kFound);
     return shown(bytes);
   }
   [[nodiscard]] MachineState state() const {
-    KeyValueMachine fresh;
+    KeyValueStateMachine fresh;
     return *fresh.restore(map);
   }
   // The keys in each database, as the state counts them.
@@ -93,7 +93,7 @@ class Replica1 {
   }
   [[nodiscard]] WatchedKey watch(std::uint32_t database, std::string_view key) const {
     WatchToken token;
-    const std::uint32_t number = machine.databases().number(database);
+    const std::uint32_t number = machine.database_numbers().storage_number(database);
     REQUIRE(read_watch_token(rows, key, {time_ms, time_ms}, token, number) == Lookup::kFound);
     token.database = database;
     return {std::string(key), token};
@@ -112,11 +112,11 @@ class Replica1 {
     Operation operation;
     operation.type = OperationType::kTransaction;
     operation.max_transaction_size_bytes = 1000;
-    operation.arguments = write_transaction(watched, views, numbers);
+    operation.arguments = encode_transaction(watched, views, numbers);
     return apply(std::move(operation));
   }
 
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   tests::MemoryMap map;
   tests::ScannedMap rows{map};
   std::uint64_t index = 0;
@@ -129,11 +129,11 @@ class Replica1 {
 
 TEST_CASE("rows of number 0 are those of releases with one database", "[databases]") {
   std::string first;
-  value_key(0, slot_of("foo"), "foo", first);
+  build_value_row_key(0, slot_of("foo"), "foo", first);
   CHECK(first == std::string("\x10\x2f\x96\x75\x18\xfe\xd9\xd5\x77"
                              "foo"));
   std::string other;
-  value_key(0x01020304, slot_of("foo"), "foo", other);
+  build_value_row_key(0x01020304, slot_of("foo"), "foo", other);
   CHECK(other == std::string("\x11\x2f\x96\x00\x00\x00\x00\x01\x02\x03\x04\x75\x18\xfe\xd9\xd5\x77"
                              "foo",
                              20));
@@ -143,22 +143,22 @@ TEST_CASE("a row says where it belongs, and so does its row in the expiry index"
   for (const std::uint32_t number : {0U, 1U, 300U}) {
     std::string row;
     std::string index_row;
-    value_key(number, slot_of("foo"), "foo", row);
-    expiry_key(12'345, row, index_row);
-    CHECK(expiry_of(index_row) == 12'345);
-    CHECK(value_key_of(index_row) == row);
-    const auto place = parse_value_key(row);
+    build_value_row_key(number, slot_of("foo"), "foo", row);
+    build_expiry_row_key(12'345, row, index_row);
+    CHECK(parse_expiry_time_ms(index_row) == 12'345);
+    CHECK(value_row_key_of(index_row) == row);
+    const auto place = parse_value_row_key(row);
     REQUIRE(place);
-    CHECK(place->number == number);
-    CHECK(place->copy == 0);
+    CHECK(place->database_number == number);
+    CHECK(place->slot_copy == 0);
     CHECK(place->key == "foo");
-    CHECK(place->position >> 48 == slot_of("foo"));
-    CHECK(row.starts_with(first_row_key_at(number, place->position)));
+    CHECK(place->slot_and_hash >> 48 == slot_of("foo"));
+    CHECK(row.starts_with(first_row_key_at(number, place->slot_and_hash)));
   }
-  CHECK_FALSE(parse_value_key(""));
-  CHECK_FALSE(parse_value_key("\x10short"));
-  CHECK_FALSE(parse_value_key("\x11longer, but not"));
-  CHECK_FALSE(parse_value_key(std::string(40, '\x20')));
+  CHECK_FALSE(parse_value_row_key(""));
+  CHECK_FALSE(parse_value_row_key("\x10short"));
+  CHECK_FALSE(parse_value_row_key("\x11longer, but not"));
+  CHECK_FALSE(parse_value_row_key(std::string(40, '\x20')));
 }
 
 TEST_CASE("the stored state has the counts of each database", "[databases]") {
@@ -194,9 +194,9 @@ TEST_CASE("FLUSHDB empties one database without touching its rows", "[databases]
   Replica1 r;
   r.run(0, "mset a 0 b 0");
   r.run(1, "mset a 1 b 1 c 1");
-  const std::size_t rows = r.rows_of(kNumberedValuePrefix);
+  const std::size_t rows = r.rows_of(kValueWithDatabasePrefix);
   CHECK(r.run(1, "flushdb") == "+OK");
-  CHECK(r.rows_of(kNumberedValuePrefix) == rows);
+  CHECK(r.rows_of(kValueWithDatabasePrefix) == rows);
   CHECK(r.run(1, "get a") == "_");
   CHECK(r.read(1, "keys *") == "*0");
   CHECK(r.counts() == std::vector<std::uint64_t>{2, 0, 0, 0});
@@ -311,7 +311,7 @@ TEST_CASE("a transaction may use several databases", "[databases][transaction]")
 TEST_CASE("a watched key belongs to its database", "[databases][transaction]") {
   const auto changed = [](std::uint32_t database, std::uint32_t where, std::string_view line) {
     Replica1 r;
-    r.apply({OperationType::kKeepRemovals, 0, {}});
+    r.apply({OperationType::kTrackRemovals, 0, {}});
     r.run(0, "set k 0");
     r.run(1, "set k 1");
     r.run(2, "set other 2");
@@ -336,7 +336,7 @@ TEST_CASE("emptying a database changes an absent key only if it may have existed
           "[databases][transaction]") {
   const auto changed = [](std::initializer_list<std::string_view> lines) {
     Replica1 r;
-    r.apply({OperationType::kKeepRemovals, 0, {}});
+    r.apply({OperationType::kTrackRemovals, 0, {}});
     r.run(0, "set other 0");
     r.run(1, "set k 1");
     const WatchedKey watched = r.watch(0, "k");
@@ -430,20 +430,20 @@ TEST_CASE("expired keys of all databases are found, but none of those that were 
   r.run(2, "set two 1 PX 50");
   r.run(3, "set three 1 PX 200");
   const std::uint64_t now = r.time_ms;
-  CHECK(expired_keys(r.rows, {{}, now}).next_expiry_ms == now + 50);
+  CHECK(find_expired_keys(r.rows, {{}, now}).next_expiry_ms == now + 50);
   r.run(2, "flushdb");
-  CHECK(expired_keys(r.rows, {{}, now}).next_expiry_ms == now + 100);
-  const ExpiredKeys found = expired_keys(r.rows, {{}, now + 250});
+  CHECK(find_expired_keys(r.rows, {{}, now}).next_expiry_ms == now + 100);
+  const ExpiredKeys found = find_expired_keys(r.rows, {{}, now + 250});
   CHECK(found.keys == Keys{"one", "three"});
   CHECK(found.next_expiry_ms == now + 300);
   r.time_ms += 250;
   std::vector<std::string> numbers;
   r.run(3, "flushdb");  // between the scan and the entry
-  CHECK(r.apply(removal_operation(found, numbers)) == Outcome{Outcome::Kind::kInteger, 1, {}});
+  CHECK(r.apply(make_removal_operation(found, numbers)) == Outcome{Outcome::Kind::kInteger, 1, {}});
   CHECK(r.counts() == std::vector<std::uint64_t>{1, 0, 0, 0});
   r.time_ms += 50;
-  const ExpiredKeys last = expired_keys(r.rows, {{}, now + 300});
-  CHECK(r.apply(removal_operation(last, numbers)) == Outcome{Outcome::Kind::kInteger, 1, {}});
+  const ExpiredKeys last = find_expired_keys(r.rows, {{}, now + 300});
+  CHECK(r.apply(make_removal_operation(last, numbers)) == Outcome{Outcome::Kind::kInteger, 1, {}});
   CHECK(r.state().expiring_count == 0);
 }
 
@@ -452,35 +452,36 @@ TEST_CASE("expired keys of all databases are found, but none of those that were 
 TEST_CASE("the numbers of a snapshot count when its rows can be read", "[databases]") {
   Replica1 leader;
   leader.run(1, "set a 1");
-  KeyValueMachine follower;
+  KeyValueStateMachine follower;
   REQUIRE(follower.restore(leader.rows));
-  follower.committed();
-  const std::uint64_t before = follower.databases().version();
+  follower.on_batch_visible();
+  const std::uint64_t before = follower.database_numbers().seqlock_version();
   leader.run(1, "flushdb");
   REQUIRE(follower.restore(leader.rows));
-  CHECK(follower.databases().number(1) == 1);
-  CHECK_FALSE(follower.databases().is_unchanged(before));
-  follower.committed();
-  CHECK(follower.databases().number(1) == kDatabases);
-  CHECK(follower.databases().is_unchanged(follower.databases().version()));
+  CHECK(follower.database_numbers().storage_number(1) == 1);
+  CHECK_FALSE(follower.database_numbers().is_unchanged_since(before));
+  follower.on_batch_visible();
+  CHECK(follower.database_numbers().storage_number(1) == kStandardDatabaseCount);
+  CHECK(follower.database_numbers().is_unchanged_since(
+      follower.database_numbers().seqlock_version()));
 }
 
 TEST_CASE("a reader notices a change of the numbers while it reads", "[databases]") {
-  DatabaseNumbers numbers;
+  DatabaseStorageNumbers numbers;
   DatabaseStates databases;
-  const std::uint64_t before = numbers.version();
-  CHECK(numbers.number(3) == 3);
+  const std::uint64_t before = numbers.seqlock_version();
+  CHECK(numbers.storage_number(3) == 3);
   numbers.begin_renumbering(databases);  // nothing changes
   numbers.publish(databases);
-  CHECK(numbers.is_unchanged(before));
+  CHECK(numbers.is_unchanged_since(before));
   databases[3].number = 16;
   numbers.begin_renumbering(databases);
-  CHECK_FALSE(numbers.is_unchanged(before));
-  CHECK_FALSE(numbers.is_unchanged(numbers.version()));  // not yet
+  CHECK_FALSE(numbers.is_unchanged_since(before));
+  CHECK_FALSE(numbers.is_unchanged_since(numbers.seqlock_version()));  // not yet
   numbers.publish(databases);
-  CHECK(numbers.number(3) == 16);
-  CHECK_FALSE(numbers.is_unchanged(before));
-  CHECK(numbers.is_unchanged(numbers.version()));
+  CHECK(numbers.storage_number(3) == 16);
+  CHECK_FALSE(numbers.is_unchanged_since(before));
+  CHECK(numbers.is_unchanged_since(numbers.seqlock_version()));
 }
 
 TEST_CASE("an entry that needs too much memory changes nothing", "[commands][long]") {

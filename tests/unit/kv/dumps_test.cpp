@@ -49,7 +49,7 @@ class Replica {
 
  private:
   tests::MemoryMap map_;
-  Keyspace::Scratch scratch_;
+  Keyspace::ScratchBuffers scratch_;
   std::uint64_t index_ = 0;
 };
 
@@ -156,7 +156,7 @@ TEST_CASE("RESTORE refuses a payload that becomes huge when it is decompressed",
 
 TEST_CASE("entries that share a long name need little memory until there are too many", "[dump]") {
   for (const std::uint64_t entries : {3U, 2000U}) {
-    backup::Listpack node;
+    backup::ListpackBuilder node;
     for (const std::uint64_t number : {entries, std::uint64_t{0}, std::uint64_t{1}}) {
       node.add_integer(static_cast<std::int64_t>(number));
     }
@@ -172,7 +172,7 @@ TEST_CASE("entries that share a long name need little memory until there are too
     std::string payload(1, static_cast<char>(backup::kStreamOfRedis5));
     backup::append_rdb_length(1, payload);
     backup::append_rdb_string(std::string(16, '\0'), payload);
-    backup::append_rdb_string(node.bytes(), payload);
+    backup::append_rdb_string(node.serialize(), payload);
     backup::append_rdb_length(entries, payload);
     backup::append_rdb_length(entries, payload);  // the last id
     backup::append_rdb_length(0, payload);

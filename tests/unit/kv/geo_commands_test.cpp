@@ -130,7 +130,7 @@ TEST_CASE("the argument after STORE is a key", "[geo][commands]") {
     for_each_key(*kv::find(args), args, [&](std::string_view key) { (found += key) += ' '; });
     for (std::size_t i = 1; i < args.size(); ++i) {
       const bool is_found = found.find(std::string(args[i]) + ' ') != found.npos;
-      CHECK(is_key(*kv::find(args), i, args) == is_found);
+      CHECK(is_key_argument(*kv::find(args), i, args) == is_found);
     }
     return found;
   };

@@ -59,15 +59,15 @@ std::set<const Command*> commands_in(const std::vector<Recorded>& log) {
     if (operation.type == OperationType::kCommand) commands.insert(kv::find(operation.arguments));
     if (operation.type != OperationType::kTransaction && operation.type != OperationType::kScripts)
       continue;
-    const auto transaction = read_transaction(operation.arguments);
+    const auto transaction = decode_transaction(operation.arguments);
     for (const auto& queued : transaction->commands) commands.insert(kv::find(queued.args));
   }
   return commands;
 }
 
 bool skips_without_lua() {
-  return tests::skips(lacks_lua(kOwnCapabilities) ? std::optional("built without Lua")
-                                                  : std::nullopt);
+  return tests::skips(lacks_lua(kThisBuildCapabilities) ? std::optional("built without Lua")
+                                                        : std::nullopt);
 }
 
 }  // namespace
@@ -105,8 +105,9 @@ TEST_CASE("each command is in the log of a release, or names a later version", "
     for (const Command& command :
          parent.subcommands.empty() ? CommandTable(&parent, 1) : parent.subcommands) {
       const bool can_be_logged =
-          command.is_write() || (command.is_read() && command.may_be_nested(kLastRelease) &&
-                                 !command.has(kNotQueuedInMulti));
+          command.is_write() ||
+          (command.is_read() && command.is_allowed_in_transaction(kLastRelease) &&
+           !command.has_flag(kNotQueuedInMulti));
       if (can_be_logged && command.first_version <= kLastRelease && !logged.contains(&command))
         without_first_version.push_back(command.name);
     }

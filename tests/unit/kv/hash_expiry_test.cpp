@@ -22,8 +22,8 @@ struct Replica : tests::CommandReplica {
   // As the leader and its log entries do.
   void remove_expired() {
     for (const std::string& key :
-         expired_keys(tests::ScannedMap(map),
-                      {{expiry_position(state.time_ms - 10'000)}, state.time_ms})
+         find_expired_keys(tests::ScannedMap(map),
+                           {{expiry_index_position(state.time_ms - 10'000)}, state.time_ms})
              .keys) {
       in_entry([&](Keyspace& keys) {
         return keys.remove_if_expired(key) || keys.remove_expired_fields(key);
@@ -66,7 +66,7 @@ TEST_CASE("reading the live fields does not visit all expired ones", "[hash][exp
     return r.in_entry([](Keyspace& keys) {
       std::string reply;
       REQUIRE(kv::apply_command({keys, tests::split("HGETALL h"), 100, reply}));
-      return std::pair(reply, keys.rows().work_bytes());
+      return std::pair(reply, keys.rows().used_work_units());
     });
   };
   const auto [old_reply, old_work] = read_in(ClusterVersion::k1_0);
@@ -116,7 +116,7 @@ TEST_CASE("a field that expires changes a watched hash", "[hash][expiry]") {
     WatchToken token;
     (void)read_watch_token(r.map, "h", {r.state.time_ms, r.state.time_ms}, token);
     r.state.time_ms += ms;
-    return r.in_entry([&](Keyspace& keys) { return keys.is_unchanged("h", token); });
+    return r.in_entry([&](Keyspace& keys) { return keys.is_watched_key_unchanged("h", token); });
   };
   CHECK_FALSE(survives(1));
   CHECK(survives(0));

@@ -14,12 +14,12 @@
 namespace seshat::key_events_test {
 namespace {
 
-using Expiry = KeyEvents::Expiry;
+using Expiry = KeyEvents::ExpiryChange;
 using Names = std::vector<std::string>;
 
 Names names_of(KeyEvents& events) {
   Names names;
-  for (const KeyEvent& event : events.take()) names.push_back(event.name + " " + event.key);
+  for (const KeyEvent& event : events.take_all()) names.push_back(event.name + " " + event.key);
   return names;
 }
 
@@ -27,7 +27,7 @@ Names names_of(KeyEvents& events) {
 struct Entry {
   explicit Entry(std::vector<std::string_view> its_args, std::string_view classes = "KEA")
       : args(std::move(its_args)) {
-    events.set_classes(parse_key_event_classes(classes).value());
+    events.set_enabled_classes(parse_key_event_classes(classes).value());
     events.begin_entry({1});
     events.begin_command(args);
   }
@@ -38,7 +38,7 @@ struct Entry {
 // What the command reports if it writes this key, and if it removes it.
 Names on_key_written(const std::vector<std::string_view>& args, std::string_view key) {
   Entry entry(args);
-  entry.events.on_key_written(0, key, false, Expiry::kNever);
+  entry.events.on_key_written(0, key, false, Expiry::kNoExpiry);
   return names_of(entry.events);
 }
 Names on_key_removed(const std::vector<std::string_view>& args, std::string_view key) {
@@ -57,7 +57,7 @@ TEST_CASE("a new expiry time is an event of its own", "[keyevents]") {
   keep_ttl.events.on_key_written(0, "k", false, Expiry::kSameTime);
   CHECK(names_of(keep_ttl.events) == Names{"set k"});
   Entry getex({"getex", "k"});
-  getex.events.on_key_written(0, "k", false, Expiry::kNever);
+  getex.events.on_key_written(0, "k", false, Expiry::kNoExpiry);
   getex.events.on_key_written(0, "j", false, Expiry::kNewTime);
   getex.events.on_key_removed(0, "i");
   CHECK(names_of(getex.events) == Names{"persist k", "expire j", "del i"});
@@ -65,9 +65,9 @@ TEST_CASE("a new expiry time is an event of its own", "[keyevents]") {
 
 TEST_CASE("MOVE reports the old database first", "[keyevents]") {
   Entry move({"move", "k", "1"});
-  move.events.on_key_written(1, "k", true, Expiry::kNever);
+  move.events.on_key_written(1, "k", true, Expiry::kNoExpiry);
   move.events.on_key_removed(0, "k");
-  const std::vector<KeyEvent> events = move.events.take();
+  const std::vector<KeyEvent> events = move.events.take_all();
   REQUIRE(events.size() == 2);
   CHECK(events[0] == KeyEvent{{1}, "move_from", "k", 0});
   CHECK(events[1] == KeyEvent{{1}, "move_to", "k", 1});
@@ -122,18 +122,18 @@ TEST_CASE("every command that writes keys has names for its events", "[keyevents
 TEST_CASE("only the classes that were asked for are reported", "[keyevents]") {
   Entry expired({"set"}, "Ex");
   expired.events.on_key_written(0, "k", true, Expiry::kNewTime);
-  expired.events.expired(0, "k");
+  expired.events.on_key_expired(0, "k");
   CHECK(names_of(expired.events) == Names{"expired k"});
   Entry new_keys({"set"}, "Kn$");
-  new_keys.events.on_key_written(0, "k", true, Expiry::kNever);
-  new_keys.events.on_key_written(0, "k", false, Expiry::kNever);
+  new_keys.events.on_key_written(0, "k", true, Expiry::kNoExpiry);
+  new_keys.events.on_key_written(0, "k", false, Expiry::kNoExpiry);
   CHECK(names_of(new_keys.events) == Names{"new k", "set k", "set k"});
 }
 
 TEST_CASE("without K and E nobody wants changes", "[keyevents]") {
   KeyEvents events;
   const auto wants = [&](std::string_view classes) {
-    events.set_classes(parse_key_event_classes(classes).value());
+    events.set_enabled_classes(parse_key_event_classes(classes).value());
     events.begin_entry({1});
     return events.are_notifications_on();
   };
@@ -148,7 +148,7 @@ TEST_CASE("an entry that is applied again reports its changes once", "[keyevents
     for (const std::uint64_t index : {7, 8}) {
       entry.events.begin_entry({index});
       entry.events.begin_command(entry.args);
-      entry.events.on_key_written(0, "k" + std::to_string(index), false, Expiry::kNever);
+      entry.events.on_key_written(0, "k" + std::to_string(index), false, Expiry::kNoExpiry);
     }
   }
   entry.events.drop_events_from({8});
@@ -175,7 +175,7 @@ TEST_CASE("an event has two messages, one for each kind of channel", "[keyevents
 
 TEST_CASE("notify-keyspace-events is shown as in Redis", "[keyevents]") {
   const auto shown = [](std::string_view letters) {
-    return show_key_event_classes(parse_key_event_classes(letters).value());
+    return format_key_event_classes(parse_key_event_classes(letters).value());
   };
   CHECK(shown("") == "");
   CHECK(shown("KEA") == "AKE");

@@ -64,7 +64,7 @@ class Replica1 {
   }
   std::string run(std::string_view line) { return run(split(line)); }
   [[nodiscard]] MachineState state() const {
-    KeyValueMachine fresh;
+    KeyValueStateMachine fresh;
     return *fresh.restore(map);
   }
   [[nodiscard]] std::size_t rows(char prefix) const {
@@ -84,11 +84,11 @@ class Replica1 {
     Operation operation;
     operation.type = OperationType::kTransaction;
     operation.max_transaction_size_bytes = 1000;
-    operation.arguments = write_transaction(watched, {{0, &command}}, numbers);
+    operation.arguments = encode_transaction(watched, {{0, &command}}, numbers);
     return apply(std::move(operation));
   }
 
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   tests::MemoryMap map;
   std::uint64_t index = 0;
   std::uint64_t time_ms = 1'000'000;
@@ -205,7 +205,7 @@ TEST_CASE("a watched key must be unchanged, whether it existed or not", "[keyspa
                           std::uint64_t later_ms = 0) {
     Replica1 r;
     r.run("set other 1");
-    r.apply({OperationType::kKeepRemovals, 0, {}});
+    r.apply({OperationType::kTrackRemovals, 0, {}});
     for (const std::string_view line : before) r.run(line);
     const WatchedKey watched{std::string(key), r.token(key)};
     for (const std::string_view line : between) r.run(line);
@@ -236,7 +236,7 @@ TEST_CASE("a watched key must be unchanged, whether it existed or not", "[keyspa
 TEST_CASE("a key that is absent is watched by itself: others may go", "[keyspace][transaction]") {
   Replica1 r;
   CHECK(r.state().removals_since == Index{});
-  r.apply({OperationType::kKeepRemovals, 0, {}});
+  r.apply({OperationType::kTrackRemovals, 0, {}});
   CHECK(r.state().removals_since == Index{1});
   r.run("mset a 1 b 2");
   r.run("set old 1 PX 50");
@@ -248,7 +248,7 @@ TEST_CASE("a key that is absent is watched by itself: others may go", "[keyspace
   r.run("set c 1 PX 1");
   r.time_ms += 50;
   r.apply({OperationType::kRemoveExpired, 0, {"0", "b", "0", "c", "0", "old"}});
-  CHECK(r.rows(kRemovalPrefix) > 0);
+  CHECK(r.rows(kLastRemovalRowPrefix) > 0);
   CHECK(r.exec({absent, over}, "get k").kind == Outcome::Kind::kReply);
   r.run("set old 1 PX 1");
   r.time_ms += 1;
@@ -269,7 +269,7 @@ TEST_CASE("a key that was absent before removals were recorded counts as changed
   Replica1 r;
   const WatchedKey watched{"k", r.token("k")};
   CHECK(r.exec({watched}, "set done 1").kind == Outcome::Kind::kNone);
-  r.apply({OperationType::kKeepRemovals, 0, {}});
+  r.apply({OperationType::kTrackRemovals, 0, {}});
   CHECK(r.exec({watched}, "set done 1").kind == Outcome::Kind::kNone);
   CHECK(r.exec({{"k", r.token("k")}}, "set done 1").kind == Outcome::Kind::kReply);
 }
@@ -324,7 +324,7 @@ TEST_CASE("SCAN finds every key that stays, with cursors that fit into a double"
     std::string row;
     do {
       const std::string key = "comes:" + std::to_string(changes);
-      value_key(0, slot_of(key), key, row);
+      build_value_row_key(0, slot_of(key), key, row);
       map.bytes.erase(row);
       map.set("comes:" + std::to_string(++changes), "x");
     } while (scan.next_page(count));
@@ -371,8 +371,8 @@ TEST_CASE("a transaction is read as it was written, and nothing else is", "[tran
   const TransactionQueue::Words first = {"set", "", "3"};
   const TransactionQueue::Words second = {"get", "a"};
   std::vector<std::string> numbers;
-  const Words words = write_transaction(watched, {{0, &first}, {15, &second}}, numbers);
-  const auto record = read_transaction(words);
+  const Words words = encode_transaction(watched, {{0, &first}, {15, &second}}, numbers);
+  const auto record = decode_transaction(words);
   REQUIRE(record);
   REQUIRE(record->watched.size() == 2);
   CHECK(record->watched[0].first == "a");
@@ -384,12 +384,12 @@ TEST_CASE("a transaction is read as it was written, and nothing else is", "[tran
   for (std::size_t size = 0; size < words.size(); ++size) {
     const bool at_a_border = size == words.size() - 4;  // without the second command
     const bool no_commands = size == words.size() - 9;
-    const auto cut = read_transaction(std::span(words).first(size));
+    const auto cut = decode_transaction(std::span(words).first(size));
     CHECK(cut.has_value() == (at_a_border || no_commands));
   }
-  CHECK_FALSE(read_transaction(Words{"x"}));
-  CHECK_FALSE(read_transaction(Words{"0", "0", "99999999999999999999"}));
-  CHECK_FALSE(read_transaction(Words{"0", "1024", "1", "dbsize"}));
+  CHECK_FALSE(decode_transaction(Words{"x"}));
+  CHECK_FALSE(decode_transaction(Words{"0", "0", "99999999999999999999"}));
+  CHECK_FALSE(decode_transaction(Words{"0", "1024", "1", "dbsize"}));
 }
 
 // ---- What a transaction, and a batch, may take
@@ -410,7 +410,7 @@ raft::Entry transaction_of(std::uint64_t index, const std::vector<std::string_vi
   operation.type = OperationType::kTransaction;
   operation.max_value_size_bytes = 1 << 20;
   operation.max_transaction_size_bytes = max_size_bytes;
-  operation.arguments = write_transaction({}, views, numbers);
+  operation.arguments = encode_transaction({}, views, numbers);
   return {Term{1}, Index{index}, raft::EntryType::kNormal,
           std::make_shared<const std::string>(codec::encode(operation))};
 }
@@ -438,11 +438,11 @@ constexpr Index kNoIndex{~std::uint64_t{0}};
 TEST_CASE("an entry that needs too much memory gets no more", "[keyspace]") {
   tests::MemoryMap map;
   fuzz::DirectBatch batch(map);
-  LimitedBatch rows(batch, {.memory_bytes = 100});
+  BudgetedBatch rows(batch, {.memory_bytes = 100});
   rows.put("a", std::string(60, 'x'));
-  CHECK_FALSE(rows.is_exceeded());
+  CHECK_FALSE(rows.is_over_budget());
   for (const char* key : {"b", "c"}) rows.put(key, std::string(60, 'x'));
-  CHECK(rows.is_exceeded());
+  CHECK(rows.is_over_budget());
   CHECK(map.bytes.size() == 1);
 }
 
@@ -451,11 +451,11 @@ TEST_CASE("a read of many keys has the bounds of many reads", "[keyspace]") {
   map.bytes["a"] = std::string(1000, 'x');
   const std::vector<std::string> keys(10, "a");
   const auto visited = [&](std::uint64_t max_read_bytes) {
-    const LimitedMap limited(map, max_read_bytes);
+    const BudgetedMap limited(map, max_read_bytes);
     int count = 0;
     const Lookup lookup =
-        limited.get_all(keys, [&](Lookup, std::string_view) { return ++count > 0; });
-    CHECK((lookup == Lookup::kFound) != limited.is_exceeded());
+        limited.get_many(keys, [&](Lookup, std::string_view) { return ++count > 0; });
+    CHECK((lookup == Lookup::kFound) != limited.is_over_budget());
     return count;
   };
   CHECK(visited(5000) == 4);
@@ -464,15 +464,15 @@ TEST_CASE("a read of many keys has the bounds of many reads", "[keyspace]") {
 
 TEST_CASE("clients that wait do not hear of changes that were undone", "[keyspace][transaction]") {
   Replica1 r;
-  (void)r.machine.gains().listen();
+  (void)r.machine.ready_key_reports().enable_reporting();
   (void)apply_all(r, {transaction_of(1, {"rpush list a"}, 10'000)}, {});
-  r.machine.committed();
+  r.machine.on_batch_visible();
   const std::string big = "set big " + std::string(300, 'v');
   const auto outcomes = apply_all(r, {transaction_of(2, {"lpop list", big}, 100)}, {});
   REQUIRE(outcomes.at(0).kind == Outcome::Kind::kTooLarge);
-  r.machine.committed();
+  r.machine.on_batch_visible();
   // The event loop may take both reports together.
-  const GainedKeys gained = r.machine.gains().take(Index{2});
+  const ReadyKeys gained = r.machine.ready_key_reports().take_reports_up_to(Index{2});
   REQUIRE(gained.keys.size() == 1);
   CHECK(gained.keys.begin()->second.elements == 1);
 }
@@ -565,7 +565,7 @@ TEST_CASE("numbers with a fraction are added as people do it", "[decimal]") {
     const auto b = Decimal::parse(right);
     if (!a || !b) return "not a number";
     const auto total = sum(*a, *b);
-    return total ? total->text() : "not finite";
+    return total ? total->to_string() : "not finite";
   };
   CHECK(add("0.1", "0.2") == "0.3");
   CHECK(add("10.5", "0.1") == "10.6");
@@ -591,18 +591,19 @@ TEST_CASE("a leader's timestamps continue from its wall clock at the start of it
           "[leader_clock]") {
   std::uint64_t wall_ms = 5'000;
   LeaderClock clock([&] { return wall_ms; });
-  CHECK(clock.stamp_ms(Term{1}, 100, 0) == 5'000);
+  CHECK(clock.next_timestamp_ms(Term{1}, 100, 0) == 5'000);
   wall_ms = 90'000;  // set while it leads: nothing happens
-  CHECK(clock.stamp_ms(Term{1}, 150, 0) == 5'050);
+  CHECK(clock.next_timestamp_ms(Term{1}, 150, 0) == 5'050);
   wall_ms = 1;
-  CHECK(clock.stamp_ms(Term{1}, 160, 0) == 5'060);
-  CHECK(clock.stamp_ms(Term{2}, 170, 5'060) == 5'060);  // its clock is behind: continues from there
-  CHECK(clock.stamp_ms(Term{2}, 180, 5'060) == 5'070);
-  CHECK(clock.stamp_ms(Term{2}, 181, 7'000) == 7'000);  // entries of the previous leader
+  CHECK(clock.next_timestamp_ms(Term{1}, 160, 0) == 5'060);
+  CHECK(clock.next_timestamp_ms(Term{2}, 170, 5'060) ==
+        5'060);  // its clock is behind: continues from there
+  CHECK(clock.next_timestamp_ms(Term{2}, 180, 5'060) == 5'070);
+  CHECK(clock.next_timestamp_ms(Term{2}, 181, 7'000) == 7'000);  // entries of the previous leader
   // It advances from that timestamp, too, although its own clock is still behind.
-  CHECK(clock.stamp_ms(Term{2}, 191, 7'000) == 7'010);
+  CHECK(clock.next_timestamp_ms(Term{2}, 191, 7'000) == 7'010);
   wall_ms = 40'000;
-  CHECK(clock.stamp_ms(Term{3}, 195, 7'010) == 40'000);
+  CHECK(clock.next_timestamp_ms(Term{3}, 195, 7'010) == 40'000);
 }
 
 TEST_CASE("expired keys are found in the order of their times, up to a limit", "[expiry]") {
@@ -613,7 +614,7 @@ TEST_CASE("expired keys are found in the order of their times, up to a limit", "
   const tests::ScannedMap rows(r.map);
   const std::uint64_t now = r.time_ms;
   const auto found = [&](std::uint64_t from_ms, std::uint64_t until_ms) {
-    return expired_keys(rows, {{expiry_position(from_ms)}, until_ms});
+    return find_expired_keys(rows, {{expiry_index_position(from_ms)}, until_ms});
   };
   using Keys = std::vector<std::string>;
   CHECK(found(0, now + 99).keys.empty());
@@ -621,7 +622,7 @@ TEST_CASE("expired keys are found in the order of their times, up to a limit", "
   CHECK(found(0, now + 100).keys == Keys{"soon"});
   CHECK(found(0, now + 100).next_expiry_ms == now + 300);
   CHECK(found(0, now + 300).keys == Keys{"soon", "late"});
-  CHECK(found(0, now + 300).next_expiry_ms == Keyspace::kNever);
+  CHECK(found(0, now + 300).next_expiry_ms == Keyspace::kNeverExpires);
   CHECK(found(now + 101, now + 300).keys == Keys{"late"});
   for (int i = 0; i < 600; ++i) {
     const std::string key = "k" + std::to_string(i);
@@ -629,27 +630,31 @@ TEST_CASE("expired keys are found in the order of their times, up to a limit", "
   }
   CHECK(found(0, now + 400).keys.size() == ExpiryScan::kKeysPerLogEntry);
   CHECK(found(0, now + 400).next_expiry_ms == now + 50);  // of the same moment
-  CHECK(expired_keys(FailedMap(), {{}, now + 400}).next_expiry_ms == 0);
+  CHECK(find_expired_keys(AlwaysFailingMap(), {{}, now + 400}).next_expiry_ms == 0);
 }
 
 TEST_CASE("keys that expire are looked for when the time of the next is over", "[expiry]") {
   constexpr std::uint64_t kNow = 1'000'000;
-  const ExpiryCursor end{expiry_position(kNow + 1), expiry_position(kNow + 1)};
-  Expiry expiry;
-  CHECK(expiry.begin(0, kNow).value().from == ExpiryCursor{});  // a new leader scans first
-  CHECK_FALSE(expiry.begin(10'000, kNow));                      // one at a time
-  expiry.found({{"k"}, kNow + 900, {0}, {}, end});
-  expiry.done({});
-  CHECK_FALSE(expiry.begin(800, kNow + 800));
-  SECTION("its time is over") { CHECK(expiry.begin(900, kNow + 900).value().from == end); }
+  const ExpiryCursor end{expiry_index_position(kNow + 1), expiry_index_position(kNow + 1)};
+  ExpiryScheduler expiry;
+  CHECK(expiry.begin_scan_if_due(0, kNow).value().from ==
+        ExpiryCursor{});                                // a new leader scans first
+  CHECK_FALSE(expiry.begin_scan_if_due(10'000, kNow));  // one at a time
+  expiry.on_scan_result({{"k"}, kNow + 900, {0}, {}, end});
+  expiry.on_done({});
+  CHECK_FALSE(expiry.begin_scan_if_due(800, kNow + 800));
+  SECTION("its time is over") {
+    CHECK(expiry.begin_scan_if_due(900, kNow + 900).value().from == end);
+  }
   SECTION("a row was added that scans have passed") {
-    expiry.add(kNow - 5, 1);
-    CHECK_FALSE(expiry.begin(1, kNow + 1));  // not twice in a moment
-    CHECK(expiry.begin(801, kNow + 801).value().from[0] == expiry_position(kNow - 5));
+    expiry.on_index_rows_added(kNow - 5, 1);
+    CHECK_FALSE(expiry.begin_scan_if_due(1, kNow + 1));  // not twice in a moment
+    CHECK(expiry.begin_scan_if_due(801, kNow + 801).value().from[0] ==
+          expiry_index_position(kNow - 5));
   }
   SECTION("the node leads again") {
-    expiry.reset();
-    CHECK(expiry.begin(801, kNow + 801).value().from[0] == expiry_position(0));
+    expiry.rescan_from_start();
+    CHECK(expiry.begin_scan_if_due(801, kNow + 801).value().from[0] == expiry_index_position(0));
   }
 }
 
@@ -657,21 +662,22 @@ TEST_CASE("a scan continues after the keys that were removed, also within a mill
           "[expiry]") {
   Replica1 r;
   for (int i = 0; i < 3000; ++i) r.run("set k" + std::to_string(i) + " 1 PX 50");
-  Expiry expiry;
+  ExpiryScheduler expiry;
   const auto scan = [&](std::uint64_t now_ms) {
-    const ExpiredKeys found =
-        expired_keys(tests::ScannedMap(r.map), expiry.begin(now_ms, r.time_ms + 50).value());
-    expiry.found(found);
+    const ExpiredKeys found = find_expired_keys(
+        tests::ScannedMap(r.map), expiry.begin_scan_if_due(now_ms, r.time_ms + 50).value());
+    expiry.on_scan_result(found);
     return found.keys;
   };
   const std::vector<std::string> first = scan(0);
-  expiry.done({});
-  expiry.add(r.time_ms + 9'000, 256);  // clients are fast, so the next scan is larger
+  expiry.on_done({});
+  expiry.on_index_rows_added(r.time_ms + 9'000,
+                             256);  // clients are fast, so the next scan is larger
   const std::vector<std::string> second = scan(0);
   CHECK(second.size() == 1024);
   CHECK(std::ranges::find_first_of(second, first) == second.end());
-  expiry.failed(Refusal::kUnknown);  // these keys may still be there
-  expiry.done({});
+  expiry.on_failed(Refusal::kUnknown);  // these keys may still be there
+  expiry.on_done({});
   CHECK(scan(1000).front() == second.front());
 }
 

@@ -159,8 +159,8 @@ TEST_CASE("a write fails if a page is damaged", "[strings]") {
 TEST_CASE("zeros without a row count against the budget of a read", "[strings]") {
   Replica r;
   r.run("SETBIT a 500000 1");
-  CHECK(r.read_from(LimitedMap(r.map, 30'000), "GETBIT a 500000") == ":1");
-  CHECK(r.read_from(LimitedMap(r.map, 30'000), "GET a").empty());
+  CHECK(r.read_from(BudgetedMap(r.map, 30'000), "GETBIT a 500000") == ":1");
+  CHECK(r.read_from(BudgetedMap(r.map, 30'000), "GET a").empty());
 }
 
 TEST_CASE("new zeros without a row count against the budget of a write", "[strings]") {
@@ -170,7 +170,7 @@ TEST_CASE("new zeros without a row count against the budget of a write", "[strin
   std::string reply;
   for (const char* line : {"SETBIT a 400000 1", "SETBIT a 400001 1"})
     REQUIRE(kv::apply_command({keys, tests::split(line), 65'536, reply}));
-  CHECK((keys.cost_bytes() > 50'000 && keys.cost_bytes() < 51'000));
+  CHECK((keys.charged_memory_bytes() > 50'000 && keys.charged_memory_bytes() < 51'000));
 }
 
 }  // namespace seshat::paged_strings_test

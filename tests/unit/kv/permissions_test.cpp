@@ -16,7 +16,7 @@ using Rules = std::vector<std::string_view>;
 
 Permissions permissions_of(const Rules& rules) {
   acl::User user;
-  REQUIRE_FALSE(acl::change_user(user, rules, acl_name_check(kv::commands())));
+  REQUIRE_FALSE(acl::apply_user_rules(user, rules, make_acl_name_check(kv::commands())));
   return {user.selectors, kv::commands()};
 }
 
@@ -25,9 +25,10 @@ std::string answer(const Permissions& permissions, std::string_view line) {
   const tests::Words args = tests::split(line);
   const Command* command = kv::find(args);
   REQUIRE(command != nullptr);
-  const Verdict verdict = permissions.check(*command, args);
+  const AclCheckResult verdict = permissions.check(*command, args);
   if (verdict.is_allowed()) return "ok";
-  return verdict.denial == Denial::kCommand ? "command" : std::string(args[verdict.argument]);
+  return verdict.denial == DenialReason::kCommand ? "command"
+                                                  : std::string(args[verdict.argument_index]);
 }
 
 }  // namespace
@@ -176,7 +177,7 @@ TEST_CASE("channels must be allowed, and patterns as they are written", "[permis
     command.name = args[0];
     command.group = "pubsub";
     if (args[0] == "spublish") command.keys = {1, 1, 1, "not_key"};
-    return permissions.check(command, args).denial == Denial::kChannel;
+    return permissions.check(command, args).denial == DenialReason::kChannel;
   };
   CHECK_FALSE(denied("publish news:a message"));
   CHECK(denied("publish other message"));
@@ -190,14 +191,14 @@ TEST_CASE("channels must be allowed, and patterns as they are written", "[permis
 TEST_CASE("permissions can be sent as text", "[permissions]") {
   const Permissions permissions =
       permissions_of({"+@read", "-get", "%R~a*", "&c", "(+set ~b)", "(+@all -@write ~* &*)"});
-  const auto again = Permissions::from_text(permissions.text(), kv::commands());
+  const auto again = Permissions::from_rules_text(permissions.rules_text(), kv::commands());
   REQUIRE(again);
-  CHECK(again->text() == permissions.text());
+  CHECK(again->rules_text() == permissions.rules_text());
   for (const char* line : {"get a", "get b", "mget a", "set b 1", "set a 1", "del b"}) {
     INFO(line);
     CHECK(answer(*again, line) == answer(permissions, line));
   }
-  CHECK_FALSE(Permissions::from_text("on", kv::commands()));
+  CHECK_FALSE(Permissions::from_rules_text("on", kv::commands()));
 }
 
 TEST_CASE("only a user without any limit may do everything", "[permissions]") {
@@ -210,8 +211,8 @@ TEST_CASE("only a user without any limit may do everything", "[permissions]") {
 
 TEST_CASE("patterns have limits, and keys that take too long are denied", "[permissions]") {
   acl::Selector selector;
-  CHECK_FALSE(acl::change_selector(selector, "~*" + std::string(257, 'a')).empty());
-  CHECK_FALSE(acl::change_selector(selector, "&*" + std::string(257, 'a')).empty());
+  CHECK_FALSE(acl::apply_selector_rule(selector, "~*" + std::string(257, 'a')).empty());
+  CHECK_FALSE(acl::apply_selector_rule(selector, "&*" + std::string(257, 'a')).empty());
   const std::string rule = "~*" + std::string(255, 'a') + "b";
   const Permissions permissions = permissions_of({"+@all", rule});
   const std::string key = std::string(8000, 'a') + "b";

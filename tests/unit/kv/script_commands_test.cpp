@@ -48,19 +48,19 @@ TEST_CASE("a script reads and writes keys, whether they are declared or not", "[
 TEST_CASE("a script publishes messages when its entry has taken effect", "[scripts]") {
   Replica r;
   std::vector<std::string> published;
-  r.machine.set_on_events([&](const std::vector<KeyEvent>& events) {
+  r.machine.set_key_event_handler([&](const std::vector<KeyEvent>& events) {
     for (const KeyEvent& event : events) published.push_back(event.name + ": " + event.key);
   });
   CHECK(r.run({"eval", "return redis.call('publish', KEYS[1], 'hi')", "1", "news"}) == ":0\r\n");
   CHECK(published.empty());
-  r.machine.committed();
+  r.machine.on_batch_visible();
   CHECK(published == std::vector<std::string>{"news: hi"});
   CHECK(r.run({"eval_ro", "return redis.call('publish', 'news', 'hi')", "0"}).starts_with("-ERR"));
   // One that is stopped publishes nothing.
   const std::string endless =
       "while true do redis.call('publish', 'news', string.rep('x', 10000)) end";
   CHECK(r.apply({"eval", endless, "0"}).kind == Outcome::Kind::kTooLarge);
-  r.machine.committed();
+  r.machine.on_batch_visible();
   CHECK(published.size() == 1);
 }
 
@@ -309,7 +309,7 @@ TEST_CASE("a limit that Redis does not have undoes the script, except in 1.0", "
     r.cluster_version = ClusterVersion::k1_0;
     CHECK(r.run(eval) == ":7\r\n");
     r.cluster_version = ClusterVersion::k1_1;
-    CHECK(r.apply(eval).get<Outcome::Limit>() == limit);
+    CHECK(r.apply(eval).detail_as<Outcome::Limit>() == limit);
     CHECK(r.run({"get", "n"}) == "$1\r\n1\r\n");
   }
 }
@@ -318,7 +318,7 @@ TEST_CASE("a value that grows too large undoes its transaction", "[scripts]") {
   Replica r;
   CHECK(r.try_to_apply({"append", "k", std::string(600, 'v')}, {}, 0, 2)
             ->at(0)
-            .get<Outcome::Limit>() == Outcome::kValueTooLarge);
+            .detail_as<Outcome::Limit>() == Outcome::kValueTooLarge);
   CHECK(r.run({"exists", "k"}) == ":0\r\n");
 }
 
@@ -336,8 +336,8 @@ TEST_CASE("KEYS, SCAN and RANDOMKEY in a script see its own changes, since 1.1",
   CHECK(r.run(eval, database).starts_with("-ERR This Redis command is not allowed from script"));
   r.cluster_version = ClusterVersion::k1_1;
   CHECK(r.run(eval, database) == "$3\r\nb1b\r\n");
-  CHECK(r.apply({"eval", "while true do redis.call('keys', '*') end", "0"}).get<Outcome::Limit>() ==
-        Outcome::kOutOfSteps);
+  CHECK(r.apply({"eval", "while true do redis.call('keys', '*') end", "0"})
+            .detail_as<Outcome::Limit>() == Outcome::kOutOfSteps);
 }
 
 TEST_CASE("a scan of a batch finds the same rows as a scan after its changes", "[scripts]") {
@@ -348,7 +348,7 @@ TEST_CASE("a scan of a batch finds the same rows as a scan after its changes", "
     for (int i = 0; i < round % 20; ++i) before.bytes[key()] = "old";
     tests::MemoryMap after = before;
     const tests::ScannedMap below(before);
-    TrialBatch batch(below);
+    DryRunBatch batch(below);
     for (int i = 0; i < round % 7; ++i) {
       const std::string added = key(), erased = key();
       batch.put(added, after.bytes[added] = "new");

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// CommitSteps and MoveSteps: entries that come twice, late, or out of order.
+// CommitStepApplier and MoveStepApplier: entries that come twice, late, or out of order.
 #include "seshat/kv/shards/commit_steps.hpp"
 #include "seshat/kv/shards/move_steps.hpp"
 #include "seshat/kv/shards/recovered_shards.hpp"
@@ -41,7 +41,7 @@ TEST_CASE_METHOD(Shard, "CommitSteps lock a key for one transaction, and run its
 
 TEST_CASE_METHOD(Shard, "CommitSteps keep the first decision", "[shards]") {
   CHECK(run(Commit::kAbort, 5).integer == 0);
-  CHECK(run(Commit::kCommit, 5, {"incr", "b"}).get<Outcome::AbortedUntilStamp>() ==
+  CHECK(run(Commit::kCommit, 5, {"incr", "b"}).detail_as<Outcome::AbortedUntilStamp>() ==
         Outcome::AbortedUntilStamp{5});
   CHECK(run(Commit::kCommit, 6, {"incr", "b"}).reply == ":1\r\n");
   CHECK(run(Commit::kAbort, 7).integer == 0);
@@ -86,16 +86,17 @@ TEST_CASE_METHOD(Shard, "MoveSteps close no locked key, and nothing after a canc
 
 TEST_CASE_METHOD(Shard, "a recovery warns of keys that only an abandoned shard has", "[shards]") {
   REQUIRE(store.number(2, "b") == 0);
-  const KeySet moved = store.routing().find({2})->keys();
+  const KeySet moved = store.routing().find_group({2})->keys();
   store.set_keys({2}, {});
-  store.set_keys({3}, store.routing().find({3})->keys() + moved);
+  store.set_keys({3}, store.routing().find_group({3})->keys() + moved);
   const bool is_abandoned = GENERATE(false, true);
   if (is_abandoned) store.abandon({2});
   ShardMap map = store.routing().map();
   RecoveryPlan plan;
-  RecoveredShards shards(map, plan);
+  ShardReconciler shards(map, plan);
   const ScannedMap rows(store[2].map);
-  REQUIRE(shards.add({2}, {&rows, *detail::read_state(rows, kDataStateKey), {}}));
+  REQUIRE(shards.load_and_replay_shard(
+      {2}, {&rows, *detail::read_machine_state(rows, kMachineStateRowKey), {}}));
   REQUIRE(shards.assign_keys());
   CHECK(plan.losses.outdated_keys == (is_abandoned ? moved : KeySet{}));
 }

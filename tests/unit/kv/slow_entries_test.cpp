@@ -42,7 +42,7 @@ std::string transaction(const std::vector<Words>& all, std::string_view permissi
   operation.max_key_size_bytes = operation.max_value_size_bytes = 1000;
   operation.max_transaction_size_bytes = 32 << 20;
   operation.permissions = permissions;
-  operation.arguments = write_transaction({}, commands, numbers);
+  operation.arguments = encode_transaction({}, commands, numbers);
   return encoded(operation, kMaxSteps);
 }
 
@@ -70,7 +70,7 @@ struct Replica {
     return apply({operation}).at(0).kind == Outcome::Kind::kTooLarge;
   }
 
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   tests::MemoryMap map;
   Index applied;
 };
@@ -85,7 +85,7 @@ TEST_CASE("the writes before and after a slow entry do not wait for it in one ba
   const std::vector<Outcome> outcomes = r.apply({slow, set});
   REQUIRE(outcomes.size() == 1);
   CHECK(outcomes[0].was_slow);
-  CHECK(r.machine.applied_steps() < kMaxSteps * 3 / 2);  // it has not run to its limit twice
+  CHECK(r.machine.total_work_steps() < kMaxSteps * 3 / 2);  // it has not run to its limit twice
   CHECK_FALSE(r.apply({set}).at(0).was_slow);
 }
 
@@ -131,19 +131,19 @@ TEST_CASE("large values that expire together are removed by several entries", "[
     set.arguments = {"set", key, value, "pxat", "10"};
     REQUIRE_FALSE(r.is_too_large(encoded(set, kMaxSteps)));
   }
-  Expiry expiry;
+  ExpiryScheduler expiry;
   int entries = 0;
-  for (std::uint64_t now_ms = 100'000; const auto scan = expiry.begin(now_ms, now_ms);
+  for (std::uint64_t now_ms = 100'000; const auto scan = expiry.begin_scan_if_due(now_ms, now_ms);
        now_ms += 1000) {
     REQUIRE(++entries < 10);
-    const ExpiredKeys found = expired_keys(tests::ScannedMap(r.map), *scan);
-    expiry.found(found);
+    const ExpiredKeys found = find_expired_keys(tests::ScannedMap(r.map), *scan);
+    expiry.on_scan_result(found);
     std::vector<std::string> numbers;
-    Operation removal = removal_operation(found, numbers);
+    Operation removal = make_removal_operation(found, numbers);
     removal.time_ms = now_ms;
-    expiry.done(r.apply({encoded(removal, kMaxSteps)}).at(0));
+    expiry.on_done(r.apply({encoded(removal, kMaxSteps)}).at(0));
   }
-  CHECK(expiry.removed() == kKeys);
+  CHECK(expiry.removed_key_count() == kKeys);
   CHECK(entries > 1);
 }
 

@@ -31,7 +31,7 @@ class MemoryBatch final : public Batch {
     changed_.bytes[std::string(key)] = value;
   }
   void erase(std::string_view key) override { changed_.bytes.erase(std::string(key)); }
-  void undo() override { changed_ = map_; }
+  void roll_back() override { changed_ = map_; }
   void commit() { map_ = changed_; }
 
  private:
@@ -83,8 +83,8 @@ struct Applied {
   MemoryMap map;
   std::uint64_t index = 0;
 };
-using Data = Applied<KeyValueMachine>;
-using System = Applied<SystemMachine>;
+using Data = Applied<KeyValueStateMachine>;
+using System = Applied<SystemStateMachine>;
 
 // "(absent)" where there is nothing.
 std::string value_of(const OrderedMap& map, std::string_view key) {
@@ -133,7 +133,7 @@ std::vector<raft::Entry> random_log(std::uint64_t size) {
 TEST_CASE("a value's key is prefix, slot, hash and the user's key (state_machine.hpp)",
           "[state_machine]") {
   std::string key;
-  value_key(0, slot_of("foo"), "foo", key);
+  build_value_row_key(0, slot_of("foo"), "foo", key);
   CHECK(key == std::string("\x10\x2f\x96\x75\x18\xfe\xd9\xd5\x77"
                            "foo"));
   CHECK(key_hash("") == 0xcbf29ce484222325);  // FNV-1a's own test vectors
@@ -144,11 +144,11 @@ TEST_CASE("a value's key is prefix, slot, hash and the user's key (state_machine
 TEST_CASE("keys of a slot lie together, in the order of the slots", "[state_machine]") {
   std::string low;
   std::string high;
-  value_key(0, slot_of("foo"), "foo", high);                   // slot 12182
-  value_key(0, slot_of("{user1000}.a"), "{user1000}.a", low);  // slot 3443
+  build_value_row_key(0, slot_of("foo"), "foo", high);                   // slot 12182
+  build_value_row_key(0, slot_of("{user1000}.a"), "{user1000}.a", low);  // slot 3443
   CHECK(low < high);
   std::string same_tag;
-  value_key(0, slot_of("{user1000}.b"), "{user1000}.b", same_tag);
+  build_value_row_key(0, slot_of("{user1000}.b"), "{user1000}.b", same_tag);
   CHECK(same_tag.substr(0, 3) == low.substr(0, 3));
 }
 
@@ -192,7 +192,7 @@ TEST_CASE("a no-op changes nothing but how far the machine is", "[state_machine]
 }
 
 TEMPLATE_TEST_CASE("a change of the configuration is kept with how far the machine is",
-                   "[state_machine]", KeyValueMachine, SystemMachine) {
+                   "[state_machine]", KeyValueStateMachine, SystemStateMachine) {
   Applied<TestType> group;
   const raft::Configuration joint{{NodeId{1}, NodeId{2}}, {NodeId{1}}, {NodeId{3}}};
   const raft::Configuration after{{NodeId{1}, NodeId{2}}, {}, {NodeId{3}}};
@@ -294,7 +294,7 @@ TEST_CASE("a failed read of the disk stops the machine", "[state_machine]") {
     set.map.answer = del.map.answer = answer;
     CHECK_FALSE(set.apply({entry(1, set_op("k", "v"))}));
     CHECK_FALSE(del.apply({entry(1, del_op({"k"}))}));
-    CHECK_FALSE(KeyValueMachine().restore(set.map));
+    CHECK_FALSE(KeyValueStateMachine().restore(set.map));
   }
 }
 
@@ -308,7 +308,7 @@ TEST_CASE("reading tells absent, not in memory and damaged apart", "[state_machi
   map.answer = Lookup::kNotInMemory;
   CHECK(read_value(map, "k", storage, value) == Lookup::kNotInMemory);
   std::string key;
-  value_key(0, slot_of("k"), "k", key);
+  build_value_row_key(0, slot_of("k"), "k", key);
   map = data.map;
   map.bytes[key] = "rot";
   CHECK(read_value(map, "k", storage, value) == Lookup::kFailed);
@@ -351,7 +351,7 @@ TEST_CASE("a record that could not be read again is not kept", "[state_machine]"
 
 TEST_CASE("a restored system machine reports the records that it found", "[state_machine]") {
   System system;
-  SystemMachine fresh;
+  SystemStateMachine fresh;
   REQUIRE(fresh.restore(system.map));
   CHECK_FALSE(fresh.restored_membership());
   propose(system, membership(1));
@@ -372,9 +372,9 @@ TEST_CASE("a key's operation does not belong to the system group", "[state_machi
 
 TEST_CASE("changes are reported once, when readers can see them", "[state_machine]") {
   MemoryMap map;
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   std::vector<std::string> told;
-  machine.set_on_events([&](const std::vector<KeyEvent>& events) {
+  machine.set_key_event_handler([&](const std::vector<KeyEvent>& events) {
     for (const KeyEvent& event : events) {
       told.push_back(std::to_string(event.index.value) + " " + event.name + " " + event.key);
     }
@@ -390,7 +390,7 @@ TEST_CASE("changes are reported once, when readers can see them", "[state_machin
     REQUIRE(machine.apply(batch, entries));
     if (!commits) return;
     batch.commit();
-    machine.committed();
+    machine.on_batch_visible();
   };
   machine.set_event_classes(parse_key_event_classes("KEA").value());
   apply(false);  // as if a key had not been in memory
@@ -402,7 +402,7 @@ TEST_CASE("changes are reported once, when readers can see them", "[state_machin
   machine.set_event_classes(0);
   MemoryBatch batch(map);
   REQUIRE(machine.apply(batch, {entry(5, set_op("a", "1"))}));
-  machine.committed();
+  machine.on_batch_visible();
   CHECK(told.size() == 5);
 }
 
@@ -417,9 +417,9 @@ std::vector<StateDigest> digests_of(Data& data, const std::vector<raft::Entry>& 
     const auto begin = log.begin() + static_cast<std::ptrdiff_t>(i);
     const std::size_t count = std::min(batch_size, log.size() - i);
     REQUIRE(data.apply({begin, begin + static_cast<std::ptrdiff_t>(count)}));
-    data.machine.committed();
+    data.machine.on_batch_visible();
   }
-  return data.machine.digests().read();
+  return data.machine.digests().recent_digests();
 }
 
 // One entry every 100 ms.
@@ -456,7 +456,7 @@ TEST_CASE("a replica that lost a value has another digest when the key is writte
   const std::vector<StateDigest> before = digests_of(right, slow_log(1, 60), 8);
   REQUIRE(digests_of(wrong, slow_log(1, 60), 8) == before);
   std::string row;
-  value_key(0, slot_of("k0"), "k0", row);
+  build_value_row_key(0, slot_of("k0"), "k0", row);
   REQUIRE(wrong.map.bytes.erase(row) == 1);
   // Neither 61 nor 62 touches it.
   CHECK(digests_of(wrong, slow_log(61, 62), 1) == digests_of(right, slow_log(61, 62), 1));
@@ -475,7 +475,7 @@ TEST_CASE("after a restart, a replica has the next whole interval in common with
   (void)digests_of(running, slow_log(1, 70), 1);
   (void)digests_of(restarted, slow_log(1, 70), 1);
   REQUIRE(restarted.machine.restore(restarted.map));
-  CHECK(restarted.machine.digests().read().empty());
+  CHECK(restarted.machine.digests().recent_digests().empty());
   const std::vector<StateDigest> all = digests_of(running, slow_log(71, 170), 1);
   const std::vector<StateDigest> found = digests_of(restarted, slow_log(71, 170), 1);
   REQUIRE(all.size() == 4);

@@ -117,17 +117,17 @@ TEST_CASE("a request that waits remembers what $ was", "[streams][commands]") {
   const tests::Words args = tests::split("XREAD BLOCK 50 STREAMS a none b $ $ 5-1");
   std::vector<std::string> retry_args;
   ReadCall call{r.map, args, 0, scratch, ReadTimes{}};
-  call.first_key = kNoKey;
+  call.first_key = kNoKeyPosition;
   call.retry_args = &retry_args;
   const Command* command = kv::find(args);
   REQUIRE(command->read(call, reply) == Lookup::kFound);
-  CHECK(is_null(bytes));
+  CHECK(is_null_reply(bytes));
   CHECK(retry_args == std::vector<std::string>{"XREAD", "BLOCK", "50", "STREAMS", "a", "none", "b",
                                                "7-0", "0-0", "5-1"});
   CHECK(command->block_timeout(args) == 50);
   CHECK(command->block_timeout(tests::split("XREAD STREAMS a $")) == std::nullopt);
   CHECK(command->block_timeout(tests::split("XREAD BLOCK 0 STREAMS a $")) == 0);
-  CHECK(awaited_keys(*command, args) == std::vector<std::string>{"a", "none", "b"});
+  CHECK(keys_to_block_on(*command, args) == std::vector<std::string>{"a", "none", "b"});
 }
 
 TEST_CASE("each entry goes to one consumer of a group, until it is acknowledged",
@@ -220,15 +220,15 @@ TEST_CASE("only what readers wait for wakes them", "[streams][commands]") {
       {"DEL s", true},
   };
   Replica r;
-  GainReports gains;
-  (void)gains.listen();
+  ReadyKeyReports gains;
+  (void)gains.enable_reporting();
   std::uint64_t index = 0;
   for (const auto& [line, wakes] : lines) {
     INFO(std::string(line));
     gains.begin_batch();
     r.apply(tests::split(line), &gains);
-    gains.publish(Index{++index});
-    CHECK(gains.take(Index{index}).keys.size() == (wakes ? 1 : 0));
+    gains.publish_batch_report(Index{++index});
+    CHECK(gains.take_reports_up_to(Index{index}).keys.size() == (wakes ? 1 : 0));
   }
 }
 

@@ -32,21 +32,21 @@ struct Replica {
                             std::make_shared<const std::string>(codec::encode(operation))};
     const auto outcomes = machine.apply(batch, {entry});
     REQUIRE(outcomes);
-    machine.committed();
+    machine.on_batch_visible();
     return outcomes->at(0).reply;
   }
   // "alice=on ...", or "alice deleted", for all that has changed.
   std::vector<std::string> changes() {
-    const ChangedUsers changed = machine.users().take();
+    const ChangedUsers changed = machine.user_changes().take_changes();
     std::vector<std::string> lines;
     if (changed.is_full_list) lines.emplace_back("all");
     for (const auto& [name, user] : changed.users) {
-      lines.push_back(name + (user ? "=" + acl::describe(*user) : " deleted"));
+      lines.push_back(name + (user ? "=" + acl::format_user_rules(*user) : " deleted"));
     }
     return lines;
   }
 
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   tests::MemoryMap map;
   std::uint64_t index = 0;
 };
@@ -84,13 +84,13 @@ TEST_CASE("users are there after a restart, whatever their names are", "[users]"
   CHECK(replica.apply(flush) == "+OK\r\n");
   (void)replica.changes();
 
-  KeyValueMachine restarted;
+  KeyValueStateMachine restarted;
   REQUIRE(restarted.restore(replica.map));
-  const ChangedUsers users = restarted.users().take();
+  const ChangedUsers users = restarted.user_changes().take_changes();
   CHECK(users.is_full_list);
   REQUIRE(users.users.size() == names.size());
   for (const std::string& name : names) {
-    CHECK(acl::describe(*users.users.at(name)) ==
+    CHECK(acl::format_user_rules(*users.users.at(name)) ==
           "on sanitize-payload resetchannels -@all (~a resetchannels -@all +get)");
   }
 }
@@ -120,7 +120,7 @@ TEST_CASE("a node does not start with users that it can't read", "[users]") {
   for (auto& [key, value] : replica.map.bytes) {
     if (key.ends_with("alice")) value = "2\non";  // of a later release
   }
-  const auto restored = KeyValueMachine().restore(replica.map);
+  const auto restored = KeyValueStateMachine().restore(replica.map);
   REQUIRE_FALSE(restored);
   CHECK_THAT(restored.error().text,
              ContainsSubstring("alice") && ContainsSubstring("newer version"));
@@ -137,7 +137,7 @@ TEST_CASE("a rule that another change has made wrong changes nothing", "[users]"
 
 TEST_CASE("the rules of one user are bounded", "[users]") {
   Replica replica;
-  const std::string pattern = "~" + std::string(kMaxRulesBytes / 2, 'a');
+  const std::string pattern = "~" + std::string(kMaxUserRulesBytes / 2, 'a');
   CHECK(replica.change({"set", "alice", pattern}) == "+OK\r\n");
   CHECK_THAT(replica.change({"set", "alice", pattern + "b"}),
              StartsWith("-ERR the rules of a user"));

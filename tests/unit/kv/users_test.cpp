@@ -18,8 +18,8 @@ const std::string kHashOfPw = "30c952fab122c3f9759f02a6d95c3758b246b4fee239957b2
 
 // The error, or what ACL LIST shows.
 std::string after(acl::User& user, const Rules& rules) {
-  const auto error = acl::change_user(user, rules, acl_name_check(kv::commands()));
-  return error ? error->rule + ": " + std::string(error->why) : acl::describe(user);
+  const auto error = acl::apply_user_rules(user, rules, make_acl_name_check(kv::commands()));
+  return error ? error->rule + ": " + std::string(error->reason) : acl::format_user_rules(user);
 }
 std::string after(const Rules& rules) {
   acl::User user;
@@ -30,7 +30,7 @@ std::string after(const Rules& rules) {
 
 TEST_CASE("a new user may do nothing", "[users]") {
   CHECK(after({}) == "off sanitize-payload resetchannels -@all");
-  CHECK(acl::describe(acl::default_user()) == "on nopass sanitize-payload ~* &* +@all");
+  CHECK(acl::format_user_rules(acl::default_user()) == "on nopass sanitize-payload ~* &* +@all");
 }
 
 TEST_CASE("rules change a user in their order", "[users]") {
@@ -87,7 +87,7 @@ TEST_CASE("wrong rules get the errors of Redis, and change nothing", "[users]") 
   check("#nono",
         "The password hash must be exactly 64 characters and contain only lowercase hexadecimal "
         "characters");
-  CHECK(acl::describe(user) == "on sanitize-payload ~a resetchannels -@all +get");
+  CHECK(acl::format_user_rules(user) == "on sanitize-payload ~a resetchannels -@all +get");
   CHECK_THAT(after({"allkeys", "~a"}),
              StartsWith("~a: Adding a pattern after the * pattern (or the "
                         "'allkeys' flag) is not valid"));
@@ -96,19 +96,19 @@ TEST_CASE("wrong rules get the errors of Redis, and change nothing", "[users]") 
 
 TEST_CASE("a user logs in with any of the passwords, and with no other", "[users]") {
   acl::User user;
-  CHECK_FALSE(user.accepts(""));
+  CHECK_FALSE(user.accepts_password(""));
   after(user, {">one", ">two"});
-  CHECK((user.accepts("one") && user.accepts("two")));
-  CHECK_FALSE(user.accepts("three"));
+  CHECK((user.accepts_password("one") && user.accepts_password("two")));
+  CHECK_FALSE(user.accepts_password("three"));
   after(user, {"<one"});
-  CHECK_FALSE(user.accepts("one"));
-  CHECK(user.accepts("two"));
+  CHECK_FALSE(user.accepts_password("one"));
+  CHECK(user.accepts_password("two"));
   after(user, {"nopass"});
-  CHECK(user.accepts("anything"));
+  CHECK(user.accepts_password("anything"));
   after(user, {">pw"});
-  CHECK_FALSE(user.accepts("anything"));
+  CHECK_FALSE(user.accepts_password("anything"));
   after(user, {"resetpass"});
-  CHECK_FALSE(user.accepts("pw"));
+  CHECK_FALSE(user.accepts_password("pw"));
 }
 
 TEST_CASE("the rules of a user make the same user again", "[users]") {
@@ -125,7 +125,7 @@ TEST_CASE("the rules of a user make the same user again", "[users]") {
     after(user, rules);
     const std::vector<std::string> stored = acl::rules_of(user);
     acl::User again;
-    REQUIRE_FALSE(acl::change_user(again, Rules(stored.begin(), stored.end())));
+    REQUIRE_FALSE(acl::apply_user_rules(again, Rules(stored.begin(), stored.end())));
     CHECK(acl::rules_of(again) == stored);
   }
 }

@@ -79,7 +79,7 @@ struct Host {
   // Returns the id, or 0 and sets `problem`.
   std::uint64_t begin() {
     std::optional<std::uint64_t> id;
-    backups.begin([&](const Result<BackupStart>& start) {
+    backups.begin_backup([&](const Result<StartedBackup>& start) {
       if (start) info = start->info;
       if (!start) problem = start.error().text;
       id = start ? start->id : 0;
@@ -89,7 +89,7 @@ struct Host {
   }
   std::string read(std::uint64_t id) {
     std::optional<std::string> piece;
-    backups.read(id, [&](const Result<std::string>& read) {
+    backups.read_next_records(id, [&](const Result<std::string>& read) {
       if (!read) problem = read.error().text;
       piece = read ? *read : "";
     });
@@ -103,12 +103,14 @@ struct Host {
   TestClock clock;
   std::optional<Refusal> refusal;
   std::string problem;
-  backup::Info info;
-  Backups backups{
-      {*node, clock, [this](std::function<void()> work) { loop.post(std::move(work)); },
-       [this](GroupId, Waiter& waiter) { refusal ? waiter.failed(*refusal) : waiter.readable(); },
-       [](GroupId, Refusal) { return std::string("CLUSTERDOWN no leader"); },
-       [] { return std::string("cluster"); }}};
+  backup::BackupInfo info;
+  BackupService backups{{*node, clock,
+                         [this](std::function<void()> work) { loop.post(std::move(work)); },
+                         [this](GroupId, Waiter& waiter) {
+                           refusal ? waiter.on_failed(*refusal) : waiter.on_readable();
+                         },
+                         [](GroupId, Refusal) { return std::string("CLUSTERDOWN no leader"); },
+                         [] { return std::string("cluster"); }}};
 };
 
 }  // namespace
@@ -123,7 +125,7 @@ TEST_CASE("a backup is read in pieces of bounded size, and says what it contains
   std::size_t records = 0;
   std::size_t pieces = 0;
   for (std::string piece = host.read(id); !piece.empty(); piece = host.read(id)) {
-    CHECK(piece.size() < Backups::kChunkSizeBytes + 60'000);
+    CHECK(piece.size() < BackupService::kChunkSizeBytes + 60'000);
     ++pieces;
     backup::Record record;
     for (std::string_view rest = piece; !rest.empty(); ++records) {
@@ -140,29 +142,30 @@ TEST_CASE("a large collection is backed up in several records", "[backup]") {
   tests::MemoryMap rows;
   fuzz::DirectBatch batch(rows);
   MachineState state;
-  Keyspace::Scratch scratch;
+  Keyspace::ScratchBuffers scratch;
   Keyspace keys(batch, state, Index{1}, scratch);
-  collections::Collection list(batch, {}, collections::Order::kPosition,
-                               [&] { return keys.new_collection("list"); });
+  collections::Collection list(batch, {}, collections::ElementOrder::kPosition,
+                               [&] { return keys.new_collection_id("list"); });
   for (std::uint64_t i = 0; i < kElements; ++i) {
     list.insert_at(i, {}, std::to_string(i) + std::string(100, 'e'));
   }
   keys.put("list", list.encoded(), std::nullopt, ValueType::kList);
   keys.put("other", "value", std::nullopt);
-  batch.put(kDataStateKey, codec::encode(state));
+  batch.put(kMachineStateRowKey, codec::encode(state));
 
   BackupRecordReader frozen(std::make_shared<tests::ScannedMap>(rows));
   REQUIRE(frozen.read_info());
   std::uint64_t found = 0;
   std::size_t records = 0;
-  for (std::string piece = *frozen.read(100'000); !piece.empty(); piece = *frozen.read(100'000)) {
+  for (std::string piece = *frozen.read_next_chunk(100'000); !piece.empty();
+       piece = *frozen.read_next_chunk(100'000)) {
     backup::Record record;
     for (std::string_view rest = piece; !rest.empty(); ++records) {
       REQUIRE(backup::take_record(rest, record) == backup::ParseStatus::kRecord);
-      if (record.type != backup::Type::kList) continue;
+      if (record.type != backup::RecordType::kList) continue;
       CHECK(record.value.size() < backup::kTargetRecordSizeBytes + 200);
       backup::ElementReader elements(record);
-      CHECK((elements.before() == found && elements.total() == kElements));
+      CHECK((elements.first_element_index() == found && elements.total_elements() == kElements));
       for (backup::Element element; elements.next(element); ++found) {
         CHECK(element.name.starts_with(std::to_string(found) + "e"));
       }
@@ -177,22 +180,22 @@ TEST_CASE("a backup begins with the functions", "[backup]") {
   fuzz::DirectBatch batch(rows);
   FunctionStore functions(batch);
   const std::string large(50'000, 'x');
-  functions.add({"a", std::string(20, '1'), {{"f"}}}, large);
-  functions.add({"b", std::string(20, '2'), {{"g"}}}, "b's code");
+  functions.add_library({"a", std::string(20, '1'), {{"f"}}}, large);
+  functions.add_library({"b", std::string(20, '2'), {{"g"}}}, "b's code");
   REQUIRE(functions.save());
-  batch.put(kDataStateKey, codec::encode(MachineState{}));
+  batch.put(kMachineStateRowKey, codec::encode(MachineState{}));
   rows.set("key", "value");
   BackupRecordReader records(std::make_shared<tests::ScannedMap>(rows));
   REQUIRE(records.read_info());
   std::vector<std::string> values;
   for (;;) {
-    const Result<std::string> piece = records.read(1000);
+    const Result<std::string> piece = records.read_next_chunk(1000);
     REQUIRE(piece);
     if (piece->empty()) break;
     backup::Record record;
     for (std::string_view rest = *piece; !rest.empty();) {
       REQUIRE(backup::take_record(rest, record) == backup::ParseStatus::kRecord);
-      CHECK((record.type == backup::Type::kLibrary) == record.key.empty());
+      CHECK((record.type == backup::RecordType::kLibrary) == record.key.empty());
       values.emplace_back(record.value);
     }
   }
@@ -206,9 +209,9 @@ TEST_CASE("a backup ends when its client is gone, or idle for a minute", "[backu
   REQUIRE(second != 0);
   CHECK(host.begin() == 0);
   CHECK_THAT(host.problem, StartsWith("ERR busy: 2 backups"));
-  host.backups.end(first);
+  host.backups.end_backup(first);
   CHECK(host.begin() != 0);
-  host.clock.now += Backups::kMaxIdleMs + 1;
+  host.clock.now += BackupService::kMaxIdleMs + 1;
   host.backups.tick();
   CHECK(host.read(second).empty());
   CHECK_THAT(host.problem, ContainsSubstring("has no backup under way"));
@@ -236,7 +239,7 @@ TEST_CASE("BGSAVE fails before it fills the disk of the node", "[backup]") {
          Logger(LogLevel::kInfo, LogFormat::kText, [&](std::string_view line) { log += line; })});
     save.begin();
     REQUIRE(host.loop.run_until([&] { return !save.status().is_running; }));
-    return save.status().problem;
+    return save.status().last_error;
   };
   const std::uint64_t more_than_any_disk_mb = std::uint64_t{1} << 43;
   CHECK_THAT(save_with(more_than_any_disk_mb), ContainsSubstring("limits.min_free_disk_mb"));

@@ -8,12 +8,12 @@
 
 namespace seshat::batching_test {
 
-using seshat::Batching;
+using seshat::BatchingPolicy;
 
 namespace {
 
 using namespace std::chrono_literals;
-using Time = Batching::Clock::time_point;
+using Time = BatchingPolicy::Clock::time_point;
 
 // A leader's log, and the time, in microseconds.
 struct Leader {
@@ -39,8 +39,8 @@ struct Leader {
     for (int i = 0; i < 64; ++i) round(clients, took);
   }
 
-  Batching gathering;
-  Batching::Log log{0, 0, 0};
+  BatchingPolicy gathering;
+  BatchingPolicy::LogIndexes log{0, 0, 0};
   Time now{};
 };
 
@@ -52,14 +52,14 @@ TEST_CASE("where cores are free nothing waits", "[batching]") {
   leader.propose(1);
   CHECK_FALSE(leader.should_wait());
   CHECK_FALSE(leader.gathering.deadline());
-  CHECK(leader.gathering.rounds() == 0);
+  CHECK(leader.gathering.delayed_rounds() == 0);
 }
 
 TEST_CASE("where they are short, what the first ones ask waits until nearly all have asked",
           "[batching]") {
   Leader leader;
   leader.rounds(50, 500us);
-  CHECK(leader.gathering.rounds() == 0);
+  CHECK(leader.gathering.delayed_rounds() == 0);
   leader.propose(20);
   CHECK(leader.should_wait());
   leader.propose(26);
@@ -68,7 +68,7 @@ TEST_CASE("where they are short, what the first ones ask waits until nearly all 
   leader.propose(1);
   CHECK_FALSE(leader.should_wait());
   CHECK_FALSE(leader.gathering.deadline());
-  CHECK(leader.gathering.rounds() == 1);
+  CHECK(leader.gathering.delayed_rounds() == 1);
 }
 
 TEST_CASE("it waits for two rounds' time, and for 5 ms, at most", "[batching]") {

@@ -24,7 +24,7 @@ struct Cluster {
 
   ShardStore store;
   Answer answer;
-  Coordinator coordinator{store, store, 1};
+  TransactionCoordinator coordinator{store, store, 1};
 };
 
 TEST_CASE_METHOD(Cluster, "Coordinator asks all participants at once, and home after them",
@@ -82,7 +82,7 @@ TEST_CASE_METHOD(Cluster, "any replica completes what a Coordinator has left", "
   for (const std::uint64_t ms : {0U, leads ? 1'999U : 2'999U, 1U}) {
     CHECK(store.number(2, "b") == -1);
     store.pass_ms(ms);
-    coordinator.tick({{{2}, store.guard({2}).current(), leads, true}});
+    coordinator.tick({{{2}, store.access_state({2}).current(), leads, true}});
     store.commit_all();
   }
   CHECK(values() == (is_committed ? "103" : "000"));
@@ -93,14 +93,14 @@ TEST_CASE_METHOD(Cluster, "no lock waits for an abandoned home", "[shards]") {
   prepare();
   store.abandon({4});
   for (int i = 0; i < 2; ++i) {
-    coordinator.tick({{{2}, store.guard({2}).current(), true, true}});
-    store.pass_ms(Coordinator::kTimeoutMs);
+    coordinator.tick({{{2}, store.access_state({2}).current(), true, true}});
+    store.pass_ms(TransactionCoordinator::kTransactionTimeoutMs);
   }
   CHECK(store.number(2, "b") == 0);
 }
 
 TEST_CASE_METHOD(Cluster, "a backup locks no shard while another one hangs", "[shards]") {
-  coordinator.hold_writes(coordinator.next_id(), answer);
+  coordinator.block_all_writes(coordinator.next_transaction_id(), answer);
   for (int round = 0; round < 3; ++round) {
     CHECK(store.number(2, "b") == 0);
     CHECK(store.number(3, "c") == 0);

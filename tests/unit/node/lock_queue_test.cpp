@@ -32,7 +32,7 @@ struct Leader {
 
   ShardStore store;
   Answer holder, first, second, third;
-  LockQueue queue{store.guard({2}), store, [this](Operation operation, Waiter& waiter) {
+  LockQueue queue{store.access_state({2}), store, [this](Operation operation, Waiter& waiter) {
                     return store.propose({2}, std::move(operation), waiter).index;
                   }};
 };

@@ -26,8 +26,8 @@ struct Moving : MoveHost {
 
   void tick(std::uint64_t ms = 10) {
     store.pass_ms(ms);
-    sender->check_progress();
-    sender->run();
+    sender->fail_if_stuck();
+    sender->run_next_step();
   }
   void run_until(const std::function<bool()>& condition) {
     for (std::uint64_t i = 0; !condition(); ++i) {
@@ -40,16 +40,18 @@ struct Moving : MoveHost {
 
   [[nodiscard]] std::uint64_t now_ms() const override { return store.now_ms(); }
   [[nodiscard]] ClientActivity client_activity() const override { return {}; }
-  [[nodiscard]] std::uint64_t mb_per_sec() const override { return 0; }
+  [[nodiscard]] std::uint64_t rate_limit_mb_per_sec() const override { return 0; }
   [[nodiscard]] bool has_cluster_leader() const override { return true; }
   [[nodiscard]] std::uint64_t usable_disk_bytes(GroupId) const override { return room; }
   [[nodiscard]] std::uint64_t estimate_bytes(GroupId, const KeySet&) const override {
     return 10'000;
   }
-  [[nodiscard]] ChangeRecorder& recorder(GroupId shard) override {
-    return store[shard.value].machine.recorder();
+  [[nodiscard]] ChangeRecorder& change_recorder(GroupId shard) override {
+    return store[shard.value].machine.change_recorder();
   }
-  [[nodiscard]] Index applied(GroupId shard) const override { return store[shard.value].applied(); }
+  [[nodiscard]] Index applied_index(GroupId shard) const override {
+    return store[shard.value].applied();
+  }
   void catch_up(GroupId) override {}
 
   ShardStore store;
@@ -133,7 +135,7 @@ TEST_CASE_METHOD(Moving, "MoveSender copies no garbage of other keys", "[shards]
 }
 
 TEST_CASE_METHOD(Moving, "a source loses its last keys only when it has no decisions", "[shards]") {
-  move.keys = store.routing().find({2})->keys();
+  move.keys = store.routing().find_group({2})->keys();
   move.keys.databases.clear();
   store.set_keys({2}, move.keys);
   start(1);
@@ -153,11 +155,11 @@ TEST_CASE_METHOD(Moving, "an abandoned source that returns deletes its keys", "[
   store.abandon({2});
   std::make_shared<OldRowsReleaser>(MoveTask::Environment{store, *this, waiters, 100}, GroupId{2},
                                     *store.guard_of(2).ownership, nullptr)
-      ->run();
+      ->run_next_step();
   store.commit_all();
-  CHECK_FALSE(store.guard_of(2).ownership->awaits_decision());
+  CHECK_FALSE(store.guard_of(2).ownership->has_undecided_move());
   CHECK(store.number(2, "{b}0") == -1);
-  CHECK(detail::read_state(store.cached({2}), kDataStateKey)->key_count == 0);
+  CHECK(detail::read_machine_state(store.cached_rows({2}), kMachineStateRowKey)->key_count == 0);
 }
 
 TEST_CASE_METHOD(Moving, "MoveSender checks the room first, and pauses when it runs out",

@@ -89,7 +89,7 @@ const raft::FollowerTimes& times_in(const raft::Message& message) {
 
 TEST_CASE("a leader records when each step of an entry happened first", "[traces]") {
   Node leader;
-  leader.recorder.begin();
+  leader.recorder.start_recording();
   leader.at(10, Kind::kProposed, 7, 7);
   (void)leader.send(20, entries(6, 8));
   leader.at(21, Kind::kWriting, 6, 8, 4);
@@ -100,7 +100,7 @@ TEST_CASE("a leader records when each step of an entry happened first", "[traces
   leader.at(51, Kind::kCommitted, 6, 8);
   leader.at(60, Kind::kApplied, 0, 8);
   leader.at(70, Kind::kApplied, 0, 9);
-  const EntryTimes times = leader.recorder.times_of(kGroup, Index{7}, 0);
+  const EntryTimes times = leader.recorder.recorded_times(kGroup, Index{7}, 0);
   CHECK(times.proposed_us == 10);
   CHECK(times.write_started_us == 21);
   CHECK(times.synced_us == 40);
@@ -108,8 +108,8 @@ TEST_CASE("a leader records when each step of an entry happened first", "[traces
   CHECK(times.applied_us == 60);
   REQUIRE(times.peers.size() == 1);
   CHECK((times.peers[0].sent_us == 20 && times.peers[0].answered_us == 50));
-  CHECK(leader.recorder.times_of(kGroup, Index{7}, 11).proposed_us == 0);
-  CHECK(leader.recorder.times_of(GroupId{0}, Index{7}, 0).proposed_us == 0);
+  CHECK(leader.recorder.recorded_times(kGroup, Index{7}, 11).proposed_us == 0);
+  CHECK(leader.recorder.recorded_times(GroupId{0}, Index{7}, 0).proposed_us == 0);
 }
 
 TEST_CASE("a follower reports how long it held and wrote entries, if the leader asks", "[traces]") {
@@ -123,20 +123,20 @@ TEST_CASE("a follower reports how long it held and wrote entries, if the leader 
   };
   CHECK(times_in(replicate(1)).held_us == 0);
   CHECK_FALSE(follower.recorder.is_listening);
-  leader.recorder.begin();
+  leader.recorder.start_recording();
   const raft::Message reply = replicate(2);
   CHECK(times_in(reply).held_us == 850);
   CHECK(times_in(reply).sync_us == 700);
   CHECK_FALSE(follower.recorder.is_listening);
   leader.receive(2000, reply);
-  CHECK(leader.recorder.times_of(kGroup, Index{2}, 0).peers.at(0).follower.sync_us == 700);
+  CHECK(leader.recorder.recorded_times(kGroup, Index{2}, 0).peers.at(0).follower.sync_us == 700);
 }
 
 TEST_CASE("a read that asks a majority shows which nodes answered its heartbeat", "[traces]") {
   Node leader;
-  leader.recorder.begin();
+  leader.recorder.start_recording();
   (void)leader.send(5, heartbeat(2, 6));
-  leader.request(10, RequestEvent::Kind::kAskMajority, 1);
+  leader.request(10, RequestEvent::Kind::kConfirmLeadership, 1);
   (void)leader.send(20, heartbeat(2, 7));
   (void)leader.send(21, heartbeat(3, 7));
   leader.receive(25, heard(2, 6));  // an earlier heartbeat
@@ -144,15 +144,15 @@ TEST_CASE("a read that asks a majority shows which nodes answered its heartbeat"
   leader.request(31, RequestEvent::Kind::kConfirmed, 1, 7);
   leader.request(32, RequestEvent::Kind::kReadMemory, 1);
   const AnsweredRequest get{.command = "get", .began_us = 9, .ended_us = 40, .is_read = true};
-  RequestTimes times = leader.recorder.times_of(1, get);
+  RequestTimes times = leader.recorder.recorded_times(1, get);
   REQUIRE(times.steps.size() == 2);
   REQUIRE(times.steps[0].peers.size() == 2);
   CHECK((times.steps[0].peers[0].sent_us == 20 && times.steps[0].peers[0].answered_us == 30));
   CHECK_FALSE(times.have_all_peers_replied());
   leader.receive(50, heard(3, 8));
-  CHECK(leader.recorder.times_of(1, get).have_all_peers_replied());
-  leader.recorder.forget(1);
-  CHECK(leader.recorder.times_of(1, get).steps.empty());
+  CHECK(leader.recorder.recorded_times(1, get).have_all_peers_replied());
+  leader.recorder.discard_trace(1);
+  CHECK(leader.recorder.recorded_times(1, get).steps.empty());
 }
 
 TEST_CASE("a leader reports the steps of a forwarded write, if the write was slow enough",
@@ -160,14 +160,14 @@ TEST_CASE("a leader reports the steps of a forwarded write, if the write was slo
   Node leader;
   const auto serve = [&](std::uint64_t index, std::uint32_t min_us) {
     leader.time.us = 1000;
-    const TraceHandle traced = leader.recorder.begin_forwarded(min_us);
+    const TraceHandle traced = leader.recorder.begin_forwarded_trace(min_us);
     leader.at(1010, Kind::kProposed, index, index);
     leader.at(1020, Kind::kWriting, index, index, index);
     leader.at(1070, Kind::kSynced, 0, 0, index);
     leader.at(1080, Kind::kCommitted, index, index);
     leader.at(1090, Kind::kApplied, 0, index);
     leader.time.us = 1100;
-    return leader.recorder.end_forwarded(traced, kGroup, Index{index});
+    return leader.recorder.end_forwarded_trace(traced, kGroup, Index{index});
   };
   const std::vector<TraceStep> steps = serve(1, 100);
   REQUIRE(steps.size() == 7);
@@ -180,7 +180,7 @@ TEST_CASE("a leader reports the steps of a forwarded write, if the write was slo
 TEST_CASE("a follower forgets what it was asked when its leader changes", "[traces]") {
   Node leader;
   Node follower;
-  leader.recorder.begin();
+  leader.recorder.start_recording();
   follower.receive(1000, leader.send(10, entries(1, 1)));
   CHECK(follower.recorder.is_listening);
   follower.at(1100, Kind::kLeaderChanged, 0, 0);
@@ -190,18 +190,20 @@ TEST_CASE("a follower forgets what it was asked when its leader changes", "[trac
 TEST_CASE("the recorder keeps a bounded number of events, and none when nobody needs them",
           "[traces]") {
   Node leader;
-  leader.recorder.begin();
-  leader.recorder.begin();
+  leader.recorder.start_recording();
+  leader.recorder.start_recording();
   for (std::uint64_t i = 1; i <= RaftRecorder::kMaxEvents + 1; ++i) {
     leader.at(i, Kind::kProposed, i, i);
   }
-  leader.recorder.end();
-  CHECK(leader.recorder.times_of(kGroup, Index{1}, 0).proposed_us == 0);
-  CHECK(leader.recorder.times_of(kGroup, Index{2}, 0).proposed_us == 2);
-  CHECK(leader.recorder.times_of(kGroup, Index{RaftRecorder::kMaxEvents + 1}, 0).proposed_us != 0);
-  leader.recorder.end();
+  leader.recorder.stop_recording();
+  CHECK(leader.recorder.recorded_times(kGroup, Index{1}, 0).proposed_us == 0);
+  CHECK(leader.recorder.recorded_times(kGroup, Index{2}, 0).proposed_us == 2);
+  CHECK(
+      leader.recorder.recorded_times(kGroup, Index{RaftRecorder::kMaxEvents + 1}, 0).proposed_us !=
+      0);
+  leader.recorder.stop_recording();
   CHECK_FALSE(leader.recorder.is_listening);
-  CHECK(leader.recorder.times_of(kGroup, Index{2}, 0).proposed_us == 0);
+  CHECK(leader.recorder.recorded_times(kGroup, Index{2}, 0).proposed_us == 0);
 }
 
 }  // namespace seshat::raft_recorder_test

@@ -17,9 +17,9 @@ constexpr const char* kAddr = "kv-2:7379";
 // The node was last seen at 10.0.0.1. Lookups wait for `answer`.
 struct Lookup {
   Lookup() {
-    book->succeeded(kAddr, "10.0.0.1");
-    CHECK(book->candidates(kAddr) == IpAddresses{"10.0.0.1"});
-    CHECK(book->lookup_error(kAddr) == "the DNS lookup of kv-2 has no answer yet");
+    book->record_success(kAddr, "10.0.0.1");
+    CHECK(book->candidate_ips(kAddr) == IpAddresses{"10.0.0.1"});
+    CHECK(book->dns_error(kAddr) == "the DNS lookup of kv-2 has no answer yet");
   }
 
   std::promise<Result<IpAddresses>> answer;
@@ -31,34 +31,34 @@ struct Lookup {
 
 TEST_CASE_METHOD(Lookup, "the last good address outlives the name server", "[peer]") {
   answer.set_value(Error{"timeout"});
-  REQUIRE(tests::eventually([&] { return book->lookup_error(kAddr).ends_with("fails: timeout"); }));
-  book->failed(kAddr);
-  CHECK(book->candidates(kAddr) == IpAddresses{"10.0.0.1"});
+  REQUIRE(tests::eventually([&] { return book->dns_error(kAddr).ends_with("fails: timeout"); }));
+  book->record_failure(kAddr);
+  CHECK(book->candidate_ips(kAddr) == IpAddresses{"10.0.0.1"});
 }
 
 TEST_CASE_METHOD(Lookup, "a new address from DNS goes first when the old one fails", "[peer]") {
   answer.set_value(IpAddresses{"10.0.0.2"});
   REQUIRE(tests::eventually([&] { return book->resolves_to(kAddr, "10.0.0.2"); }));
-  CHECK(book->candidates(kAddr) == IpAddresses{"10.0.0.1", "10.0.0.2"});
-  book->failed(kAddr);
-  CHECK(book->candidates(kAddr) == IpAddresses{"10.0.0.2", "10.0.0.1"});
-  book->succeeded(kAddr, "10.0.0.2");
-  CHECK(book->candidates(kAddr) == IpAddresses{"10.0.0.2"});
+  CHECK(book->candidate_ips(kAddr) == IpAddresses{"10.0.0.1", "10.0.0.2"});
+  book->record_failure(kAddr);
+  CHECK(book->candidate_ips(kAddr) == IpAddresses{"10.0.0.2", "10.0.0.1"});
+  book->record_success(kAddr, "10.0.0.2");
+  CHECK(book->candidate_ips(kAddr) == IpAddresses{"10.0.0.2"});
 }
 
 TEST_CASE_METHOD(Lookup, "a failure does not count against an address that came later", "[peer]") {
-  book->failed(kAddr);
+  book->record_failure(kAddr);
   answer.set_value(IpAddresses{"10.0.0.2"});
   REQUIRE(tests::eventually([&] { return book->resolves_to(kAddr, "10.0.0.2"); }));
-  book->failed(kAddr);
-  CHECK(book->candidates(kAddr).front() == "10.0.0.2");
+  book->record_failure(kAddr);
+  CHECK(book->candidate_ips(kAddr).front() == "10.0.0.2");
 }
 
 TEST_CASE("the source of a peer's connection is tried after every second failure", "[peer]") {
   const auto book = std::make_shared<AddressBook>();
   for (const char* first : {"10.0.0.1", "10.0.0.9", "10.0.0.1", "10.0.0.9"}) {
-    CHECK(book->candidates("10.0.0.1:7379", "10.0.0.9").front() == first);
-    book->failed("10.0.0.1:7379");
+    CHECK(book->candidate_ips("10.0.0.1:7379", "10.0.0.9").front() == first);
+    book->record_failure("10.0.0.1:7379");
   }
 }
 

@@ -65,7 +65,7 @@ std::function<void(CallReply)> next_call(Node& asked, std::size_t number = 0) {
 class RawCall final : public grpc::ClientUnaryReactor {
  public:
   RawCall(int port, std::string bytes)
-      : request_(seshat::peer_detail::to_buffer(std::move(bytes))) {
+      : request_(seshat::peer_detail::to_grpc_buffer(std::move(bytes))) {
     const auto channel = grpc::CreateChannel(at(port), grpc::InsecureChannelCredentials());
     grpc::GenericStub(channel).PrepareUnaryCall(&context_, "/seshat.Peer/Call", {}, &request_,
                                                 &reply_, this);
@@ -214,10 +214,10 @@ TEST_CASE("calls that wait for an answer are bounded, and make room when their c
   Answers one_more;
   const auto asked = node(1);
   auto crowd = node(7);
-  for (std::size_t i = 0; i < seshat::peer_detail::kMaxCalls; ++i) {
+  for (std::size_t i = 0; i < seshat::peer_detail::kMaxIncomingCalls; ++i) {
     crowd->peers->call(at(asked->peers->port()), join_request(), 20'000, answers.take());
   }
-  static_cast<void>(next_call(*asked, seshat::peer_detail::kMaxCalls - 1));
+  static_cast<void>(next_call(*asked, seshat::peer_detail::kMaxIncomingCalls - 1));
   const auto asking = node(8);
   asking->peers->call(at(asked->peers->port()), join_request(), 20'000, one_more.take());
   REQUIRE(one_more.wait(1));

@@ -12,11 +12,11 @@ namespace seshat::clock_test {
 namespace {
 
 using namespace std::chrono_literals;
-using seshat::PeerClock;
+using seshat::PauseIgnoringClock;
 
 TEST_CASE("time between two questions counts, a step of it at most", "[peer]") {
-  const PeerClock::Steady::time_point start{};
-  PeerClock clock(500, start);
+  const PauseIgnoringClock::Steady::time_point start{};
+  PauseIgnoringClock clock(500, start);
   CHECK(clock.now_ms(start) == 0);
   CHECK(clock.now_ms(start + 400ms) == 400);
   CHECK(clock.now_ms(start + 900ms) == 900);
@@ -25,22 +25,22 @@ TEST_CASE("time between two questions counts, a step of it at most", "[peer]") {
 }
 
 TEST_CASE("parts of a millisecond are not lost, however often it is asked", "[peer]") {
-  const PeerClock::Steady::time_point start{};
-  PeerClock clock(500, start);
+  const PauseIgnoringClock::Steady::time_point start{};
+  PauseIgnoringClock clock(500, start);
   for (int i = 1; i <= 1000; ++i) clock.now_ms(start + i * 300us);
   CHECK(clock.now_ms(start + 300ms) == 300);
 }
 
 TEST_CASE("who asks with an older time than another thread sees no time go back", "[peer]") {
-  const PeerClock::Steady::time_point start{};
-  PeerClock clock(500, start);
+  const PauseIgnoringClock::Steady::time_point start{};
+  PauseIgnoringClock clock(500, start);
   CHECK(clock.now_ms(start + 20ms) == 20);
   CHECK(clock.now_ms(start + 19ms) == 20);
   CHECK(clock.now_ms(start + 21ms) == 21);
 }
 
 TEST_CASE("what was stamped under a lock is not later than what is read under it next", "[peer]") {
-  PeerClock clock(500);
+  PauseIgnoringClock clock(500);
   std::mutex mutex;
   std::uint64_t stamp_ms = 0;
   bool went_back = false;

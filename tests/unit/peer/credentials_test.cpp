@@ -20,16 +20,16 @@ PeerSecurity with_secret(const std::string& secret) {
 // What a call that says `secret` hears.
 std::string refusal(const std::string& secret, const PeerSecurity& of) {
   const Metadata metadata = {{"user-agent", "grpc"}, {kSecretMetadataKey, secret}};
-  return why_rejected(metadata, of).value_or("");
+  return authentication_error(metadata, of).value_or("");
 }
 
 TEST_CASE("a call is let in with the same secret as the node's, or without where there is none",
           "[peer]") {
   const std::string secret("a \0secret of any bytes", 22);
   const Metadata none = {{"user-agent", "grpc"}};
-  CHECK(!why_rejected(none, with_secret("")));
+  CHECK(!authentication_error(none, with_secret("")));
   CHECK(refusal(secret, with_secret(secret)).empty());
-  CHECK_THAT(*why_rejected(none, with_secret(secret)), ContainsSubstring("sent no secret"));
+  CHECK_THAT(*authentication_error(none, with_secret(secret)), ContainsSubstring("sent no secret"));
   CHECK_THAT(refusal(secret, with_secret("")), ContainsSubstring("the called node has none"));
   CHECK_THAT(refusal("", with_secret("")), ContainsSubstring("the called node has none"));
   for (const std::string& wrong :

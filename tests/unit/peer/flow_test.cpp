@@ -5,7 +5,7 @@
 namespace seshat::peer_flow_test {
 namespace {
 
-using peer_detail::EntryQueue;
+using peer_detail::AppendEntriesQueue;
 using peer_detail::SendWindow;
 
 PeerMessage entry(GroupId group, std::uint64_t index, Term leader_term = {1}) {
@@ -25,7 +25,7 @@ PeerMessage heartbeat(std::uint64_t round) {
 
 // Returns the messages that leave the queue, each as "group:first-last".
 std::string through_queue(const std::vector<PeerMessage>& messages, std::size_t max_size_bytes) {
-  EntryQueue queue;
+  AppendEntriesQueue queue;
   for (const PeerMessage& each : messages)
     queue.push({each, peer_detail::message_size_bytes(each.message)});
   std::string sent;
@@ -49,9 +49,9 @@ std::size_t window_of_link(std::uint64_t bytes_per_ms) {
   std::uint64_t sent_bytes = 0;
   std::uint64_t delivered_bytes = 0;
   for (std::uint64_t now_ms = 0; now_ms < 3000; now_ms += 10) {
-    while (!window.is_full()) sent_bytes = window.sent(1000, 1000);
+    while (!window.is_full()) sent_bytes = window.on_bytes_sent(1000, 1000);
     delivered_bytes = std::min(sent_bytes, delivered_bytes + 10 * bytes_per_ms);
-    window.delivered(delivered_bytes, now_ms);
+    window.on_bytes_acked(delivered_bytes, now_ms);
   }
   return window.size_bytes();
 }
@@ -66,13 +66,13 @@ TEST_CASE("the window is what the link delivers in half a second", "[peer]") {
 
 TEST_CASE("only a real delivery ends a stall", "[peer]") {
   SendWindow window(100);
-  CHECK(window.sent(60, 100) == 0);
-  CHECK(window.sent(60, 100) == 120);
+  CHECK(window.on_bytes_sent(60, 100) == 0);
+  CHECK(window.on_bytes_sent(60, 100) == 120);
   window.tick(1000);
-  window.delivered(121, 2000);
+  window.on_bytes_acked(121, 2000);
   CHECK(window.is_full());
   CHECK(window.stalled_ms(3000) == 2000);
-  window.delivered(120, 3000);
+  window.on_bytes_acked(120, 3000);
   CHECK_FALSE(window.is_full());
   CHECK(window.stalled_ms(9000) == 0);
 }
@@ -92,24 +92,24 @@ TEST_CASE("split entries let other groups pass, and keep their order", "[peer]")
 
 TEST_CASE("only a link with load copies its newest heartbeat", "[peer]") {
   PeerLink link({}, 1);
-  link.up(0);
+  link.on_connected(0);
   link.enable_send_window();
   link.push(heartbeat(1));
-  CHECK_FALSE(link.take_urgent_copies(0));
+  CHECK_FALSE(link.take_urgent_duplicates(0));
 
   std::size_t size_bytes = 0;
   link.push(entry({1}, 1));
-  REQUIRE(link.take(size_bytes));
+  REQUIRE(link.take_next_frame(size_bytes));
   link.push(heartbeat(2));
   link.push(heartbeat(3));
-  const Frame copies = link.take_urgent_copies(0).value();
+  const Frame copies = link.take_urgent_duplicates(0).value();
   REQUIRE(copies.messages.size() == 1);
   CHECK(std::get<raft::AppendEntries>(copies.messages[0].message.body).round == 3);
 
   link.tick(0);
   link.tick(60'000);
   link.push(heartbeat(4));
-  CHECK_FALSE(link.take_urgent_copies(60'000));
+  CHECK_FALSE(link.take_urgent_duplicates(60'000));
 }
 
 }  // namespace seshat::peer_flow_test

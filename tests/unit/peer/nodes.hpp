@@ -245,15 +245,16 @@ class Recorder : public seshat::PeerEvents {
     changed_.notify_all();
   }
   // Snapshots: for those who take them in.
-  void on_snapshot_offer(SnapshotOffer, std::function<void(SnapshotAnswer)> answer) override {
+  void on_snapshot_offer(SnapshotOffer,
+                         std::function<void(SnapshotOfferDecision)> answer) override {
     SnapshotReply refusal;
     refusal.reason = "this node takes no snapshots";
     answer({std::move(refusal), {}});
   }
   void on_snapshot_received(GroupId, std::shared_ptr<SnapshotWriter>,
                             std::function<void(SnapshotReply)>) override {}
-  void on_snapshot_broken(GroupId, std::shared_ptr<SnapshotWriter>, std::string) override {}
-  void on_snapshot_failed(GroupId, std::shared_ptr<SnapshotWriter>, std::string) override {}
+  void on_snapshot_interrupted(GroupId, std::shared_ptr<SnapshotWriter>, std::string) override {}
+  void on_snapshot_write_failed(GroupId, std::shared_ptr<SnapshotWriter>, std::string) override {}
 
   // Waits until `holds`.
   template <class Condition>
@@ -318,7 +319,7 @@ inline PeerOptions options_of(std::uint64_t self, int port, std::map<NodeId, std
   PeerOptions options;
   options.self = {self};
   options.listen_addr = at(port);
-  options.dial = std::move(dial);
+  options.peer_addrs = std::move(dial);
   if (timeouts == Timeouts::kDefault) return options;
   options.liveness_timeout_ms = 600;
   options.rpc_timeout_ms = 1000;
@@ -327,14 +328,14 @@ inline PeerOptions options_of(std::uint64_t self, int port, std::map<NodeId, std
 
 struct Node {
   Node(std::uint64_t id, PeerOptions options) : events(id) {
-    auto started = Peers::start(std::move(options), events, lines.log);
+    auto started = GrpcNetwork::start(std::move(options), events, lines.log);
     if (!started) FAIL(started.error().text);
     peers = std::move(*started);
     peers->set_hello(hello_of(id));
   }
   Lines lines;
   Recorder events;
-  std::unique_ptr<Peers> peers;
+  std::unique_ptr<GrpcNetwork> peers;
 
   PeerStats stats(std::uint64_t peer) const { return peers->stats().at({peer}); }
 };
@@ -415,14 +416,14 @@ class RawStream final : public grpc::ClientBidiReactor<grpc::ByteBuffer, grpc::B
   // Waits until the bytes have left, or can't.
   void send(std::string bytes) {
     std::unique_lock lock(mutex_);
-    out_ = peer_detail::to_buffer(std::move(bytes));
+    out_ = peer_detail::to_grpc_buffer(std::move(bytes));
     writing_ = true;
     lock.unlock();
     StartWrite(&out_);
     lock.lock();
     changed_.wait_for(lock, 10s, [&] { return !writing_; });
   }
-  void send(const Frame& frame) { send(peer_detail::encoded(frame)); }
+  void send(const Frame& frame) { send(peer_detail::encode_message(frame)); }
   void greet(std::uint64_t id) {
     Frame frame;
     frame.hello = hello_of(id);

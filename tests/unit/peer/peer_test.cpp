@@ -49,6 +49,7 @@ using seshat::ForwardedReply;
 using seshat::ForwardedRequest;
 using seshat::Frame;
 using seshat::GroupId;
+using seshat::GrpcNetwork;
 using seshat::Hello;
 using seshat::HelloReply;
 using seshat::Index;
@@ -59,7 +60,6 @@ using seshat::PeerLink;
 using seshat::PeerMessage;
 using seshat::PeerOptions;
 using seshat::PeerQueueLimits;
-using seshat::Peers;
 using seshat::PeerStats;
 using seshat::Term;
 namespace raft = seshat::raft;
@@ -98,19 +98,19 @@ bool goes_down(Node& node, std::chrono::milliseconds bound) {
 
 TEST_CASE("a peer's queue takes nothing before it is up and keeps nothing afterwards") {
   PeerLink link({}, 1);
-  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 1)}) == PeerLink::PushResult::kLost);
-  link.up(0);
+  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 1)}) == PeerLink::PushResult::kDropped);
+  link.on_connected(0);
   CHECK(link.push({GroupId{0}, heartbeat(1, 2, 2)}) == PeerLink::PushResult::kQueued);
-  link.down(0);
-  link.up(0);
+  link.on_disconnected(0);
+  link.on_connected(0);
   std::size_t size_bytes = 0;
-  CHECK_FALSE(link.take(size_bytes).has_value());
+  CHECK_FALSE(link.take_next_frame(size_bytes).has_value());
   CHECK(link.stats().dropped_messages == 2);
 }
 
 TEST_CASE("a peer's queue is bounded in messages and in bytes, and counts what is lost") {
   PeerLink link({.max_messages = 2, .max_size_bytes = 8'000, .max_message_size_bytes = 5'000}, 1);
-  link.up(0);
+  link.on_connected(0);
   CHECK(link.push({GroupId{0}, append(1, 2, 1, std::string(4'000, 'x'))}) ==
         PeerLink::PushResult::kQueued);
   CHECK(link.push({GroupId{0}, append(1, 2, 2, std::string(6'000, 'x'))}) ==
@@ -118,11 +118,11 @@ TEST_CASE("a peer's queue is bounded in messages and in bytes, and counts what i
   CHECK(link.push({GroupId{0}, append(1, 2, 3, std::string(4'000, 'x'))}) ==
         PeerLink::PushResult::kQueued);
   CHECK(link.push({GroupId{0}, append(1, 2, 4, std::string(4'000, 'x'))}) ==
-        PeerLink::PushResult::kLost);
+        PeerLink::PushResult::kDropped);
   // However much waits, there is room for what is urgent.
   CHECK(link.push({GroupId{0}, heartbeat(1, 2, 5)}) == PeerLink::PushResult::kQueued);
   CHECK(link.push({GroupId{0}, heartbeat(1, 2, 6)}) == PeerLink::PushResult::kQueued);
-  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 7)}) == PeerLink::PushResult::kLost);
+  CHECK(link.push({GroupId{0}, heartbeat(1, 2, 7)}) == PeerLink::PushResult::kDropped);
   CHECK(link.stats().queued_messages == 4);
   CHECK(link.stats().dropped_messages == 3);
 }
@@ -136,42 +136,42 @@ TEST_CASE("what is forwarded has a queue and bounds of its own, and up to a quar
   const auto request = [](std::size_t size) {
     return Forwarded(ForwardedRequest{1, GroupId{1}, std::string(size, 'x'), 0, {}});
   };
-  CHECK(link.push(request(1)) == PeerLink::PushResult::kLost);  // not up
-  link.up(0);
+  CHECK(link.push(request(1)) == PeerLink::PushResult::kDropped);  // not up
+  link.on_connected(0);
   CHECK(link.push({GroupId{0}, heartbeat(1, 2, 1)}) == PeerLink::PushResult::kQueued);
   CHECK(link.push(request(10'000)) == PeerLink::PushResult::kTooLarge);
   CHECK(link.push(request(1'000)) == PeerLink::PushResult::kQueued);
   CHECK(link.push(ForwardedReply{2, 0, {}, 0, 0, 0, "reply"}) == PeerLink::PushResult::kQueued);
   CHECK(link.push(request(1'500)) == PeerLink::PushResult::kQueued);
   for (int i = 0; i < 3; ++i) CHECK(link.push(request(1)) == PeerLink::PushResult::kQueued);
-  CHECK(link.push(request(1)) == PeerLink::PushResult::kLost);  // too many
+  CHECK(link.push(request(1)) == PeerLink::PushResult::kDropped);  // too many
   std::vector<std::vector<std::size_t>> counts;
   std::size_t size_bytes = 0;
-  while (const auto frame = link.take(size_bytes)) {
-    CHECK(size_bytes >= seshat::peer_detail::encoded(*frame).size());
+  while (const auto frame = link.take_next_frame(size_bytes)) {
+    CHECK(size_bytes >= seshat::peer_detail::encode_message(*frame).size());
     counts.push_back(
         {frame->messages.size(), frame->forwarded.size(), frame->forwarded_replies.size()});
   }
   CHECK(counts == std::vector<std::vector<std::size_t>>{{1, 1, 1}, {0, 4, 0}});
   CHECK(link.push(request(1)) == PeerLink::PushResult::kQueued);
-  link.down(0);
-  link.up(0);
-  CHECK_FALSE(link.take(size_bytes));  // gone with the stream
+  link.on_disconnected(0);
+  link.on_connected(0);
+  CHECK_FALSE(link.take_next_frame(size_bytes));  // gone with the stream
 
   PeerLink full({.max_forwarded_size_bytes = 9'000}, 1);
-  full.up(0);
+  full.on_connected(0);
   CHECK(full.push(request(9'000)) == PeerLink::PushResult::kQueued);
-  CHECK(full.push(request(1)) == PeerLink::PushResult::kLost);  // too much
+  CHECK(full.push(request(1)) == PeerLink::PushResult::kDropped);  // too much
 }
 
 TEST_CASE("entries fill a quarter of a frame") {
   PeerLink link({.frame_size_bytes = 120'000}, 1);
-  link.up(0);
+  link.on_connected(0);
   for (int i = 0; i < 6; ++i) link.push({GroupId{0}, append(1, 2, 1, std::string(6'500, 'x'))});
   std::vector<std::size_t> counts;
   std::size_t size_bytes = 0;
-  while (const auto frame = link.take(size_bytes)) {
-    CHECK(size_bytes >= seshat::peer_detail::encoded(*frame).size());
+  while (const auto frame = link.take_next_frame(size_bytes)) {
+    CHECK(size_bytes >= seshat::peer_detail::encode_message(*frame).size());
     counts.push_back(frame->messages.size());
   }
   CHECK(counts == std::vector<std::size_t>{4, 2});
@@ -180,39 +180,39 @@ TEST_CASE("entries fill a quarter of a frame") {
 
 TEST_CASE("urgent messages go between the pieces of a large value, and before all other entries") {
   PeerLink link({.frame_size_bytes = 4'000}, 1);
-  link.up(0);
+  link.on_connected(0);
   const std::string value(2'500, 'x');
   link.push({GroupId{0}, append(1, 2, 1, value)});
   link.push({GroupId{0}, append(1, 2, 2, "small")});
   std::size_t size_bytes = 0;
-  CHECK(link.take(size_bytes)->body_size_bytes == value.size());
+  CHECK(link.take_next_frame(size_bytes)->body_size_bytes == value.size());
   std::string sent;
   for (std::uint64_t round = 10; sent.size() < value.size(); ++round) {
     link.push({GroupId{0}, heartbeat(1, 2, round)});
-    const std::optional<Frame> urgent = link.take(size_bytes);
+    const std::optional<Frame> urgent = link.take_next_frame(size_bytes);
     REQUIRE(urgent->messages.size() == 1);
     CHECK(round_of(urgent->messages.front()) == round);
-    const std::optional<Frame> piece = link.take(size_bytes);
+    const std::optional<Frame> piece = link.take_next_frame(size_bytes);
     CHECK(piece->piece.size() <= 1'000);
     sent += piece->piece;
   }
   CHECK(sent == value);
   link.push({GroupId{0}, heartbeat(1, 2, 20)});
-  const std::optional<Frame> last = link.take(size_bytes);
+  const std::optional<Frame> last = link.take_next_frame(size_bytes);
   REQUIRE(last->messages.size() == 2);
   CHECK(round_of(last->messages.front()) == 20);
-  CHECK_FALSE(link.take(size_bytes));
+  CHECK_FALSE(link.take_next_frame(size_bytes));
 }
 
 TEST_CASE("a heartbeat that overtakes entries does not ask whether they are there") {
   PeerLink link({}, 1);
-  link.up(0);
+  link.on_connected(0);
   const auto prev_index_sent = [&](std::uint64_t group) {
     raft::Message message = heartbeat(1, 2, 1);
     std::get<raft::AppendEntries>(message.body).prev_log_index = {7};
     link.push({GroupId{group}, message});
     std::size_t size_bytes = 0;
-    const std::optional<Frame> frame = link.take(size_bytes);
+    const std::optional<Frame> frame = link.take_next_frame(size_bytes);
     return std::get<raft::AppendEntries>(frame->messages.front().message.body).prev_log_index;
   };
   CHECK(prev_index_sent(1) == Index{7});
@@ -224,73 +224,73 @@ TEST_CASE("a heartbeat that overtakes entries does not ask whether they are ther
 
 TEST_CASE("the last heartbeat is repeated when the next one is overdue, until leadership ends") {
   PeerLink link({}, 1);
-  link.up(0);
+  link.on_connected(0);
   link.push({GroupId{1}, heartbeat(1, 2, 5)});
   std::size_t size_bytes = 0;
-  REQUIRE(link.take(size_bytes));
+  REQUIRE(link.take_next_frame(size_bytes));
   link.repeat_heartbeats(1'000);
   link.repeat_heartbeats(1'050);
-  CHECK_FALSE(link.take(size_bytes));
+  CHECK_FALSE(link.take_next_frame(size_bytes));
   link.repeat_heartbeats(1'100);
-  CHECK(round_of(link.take(size_bytes)->messages.at(0)) == 5);
+  CHECK(round_of(link.take_next_frame(size_bytes)->messages.at(0)) == 5);
   link.repeat_heartbeats(6'100);  // its owner stands still for too long
-  CHECK_FALSE(link.take(size_bytes));
+  CHECK_FALSE(link.take_next_frame(size_bytes));
   link.push({GroupId{1}, heartbeat(1, 2, 6)});
-  REQUIRE(link.take(size_bytes));
+  REQUIRE(link.take_next_frame(size_bytes));
   link.repeat_heartbeats(7'000);
-  link.forget_heartbeat({1});
+  link.stop_repeating_heartbeat({1});
   link.repeat_heartbeats(7'200);
-  CHECK_FALSE(link.take(size_bytes));
+  CHECK_FALSE(link.take_next_frame(size_bytes));
 }
 
 TEST_CASE("attempts to dial are 100 ms to 1 s apart, and at once after one that took long") {
   PeerLink link({}, 7);
-  CHECK(link.dial_due(0));
+  CHECK(link.is_dial_due(0));
   std::uint64_t now_ms = 0;
   std::uint64_t last_delay_ms = 0;
   for (int attempt = 0; attempt < 10; ++attempt) {
-    link.dialed(now_ms);
-    std::ignore = link.failed(now_ms, 3000);
+    link.on_dial_started(now_ms);
+    std::ignore = link.on_dial_failed(now_ms, 3000);
     const std::uint64_t start_ms = now_ms;
-    while (!link.dial_due(now_ms)) ++now_ms;
+    while (!link.is_dial_due(now_ms)) ++now_ms;
     last_delay_ms = now_ms - start_ms;
     CHECK(last_delay_ms >= 80);
     CHECK(last_delay_ms <= 1000);
   }
   CHECK(last_delay_ms >= 800);
-  link.dialed(now_ms);
-  std::ignore = link.failed(now_ms + 1000, 3000);
-  CHECK(link.dial_due(now_ms + 1000));
+  link.on_dial_started(now_ms);
+  std::ignore = link.on_dial_failed(now_ms + 1000, 3000);
+  CHECK(link.is_dial_due(now_ms + 1000));
 }
 
 TEST_CASE("a peer that comes and goes is dialed less and less often") {
   PeerLink link({}, 1);
   std::uint64_t now_ms = 0;
   for (int i = 0; i < 8; ++i) {
-    link.up(now_ms);
-    link.down(now_ms + 10);
+    link.on_connected(now_ms);
+    link.on_disconnected(now_ms + 10);
   }
-  CHECK_FALSE(link.dial_due(now_ms + 800));
-  link.up(now_ms);
+  CHECK_FALSE(link.is_dial_due(now_ms + 800));
+  link.on_connected(now_ms);
   now_ms += 2000;
-  link.down(now_ms);
-  CHECK(link.dial_due(now_ms + 100));
+  link.on_disconnected(now_ms);
+  CHECK(link.is_dial_due(now_ms + 100));
 }
 
 TEST_CASE("an outage is logged once, when it has lasted; a refusal when its reason is new") {
   PeerLink link({}, 1);
-  CHECK_FALSE(link.failed(100, 3000));
-  CHECK(link.failed(3000, 3000));
-  CHECK_FALSE(link.failed(4000, 3000));
-  link.up(5000);
-  link.down(10'000);
-  CHECK_FALSE(link.failed(10'100, 3000));
-  CHECK(link.failed(13'000, 3000));
-  CHECK(link.refused(13'000, "wiped"));
-  CHECK_FALSE(link.refused(14'000, "wiped"));
-  CHECK_FALSE(link.dial_due(14'999));
-  CHECK(link.dial_due(15'000));
-  CHECK(link.refused(15'000, "another cluster"));
+  CHECK_FALSE(link.on_dial_failed(100, 3000));
+  CHECK(link.on_dial_failed(3000, 3000));
+  CHECK_FALSE(link.on_dial_failed(4000, 3000));
+  link.on_connected(5000);
+  link.on_disconnected(10'000);
+  CHECK_FALSE(link.on_dial_failed(10'100, 3000));
+  CHECK(link.on_dial_failed(13'000, 3000));
+  CHECK(link.on_handshake_refused(13'000, "wiped"));
+  CHECK_FALSE(link.on_handshake_refused(14'000, "wiped"));
+  CHECK_FALSE(link.is_dial_due(14'999));
+  CHECK(link.is_dial_due(15'000));
+  CHECK(link.on_handshake_refused(15'000, "another cluster"));
 }
 
 // ---- The handshake ------------------------------------------------------------------------------
@@ -301,7 +301,7 @@ TEST_CASE("two nodes introduce themselves and are up") {
   Hello to_b = hello_of(1);
   to_b.to = {2};
   CHECK(pair.b->events.heard().hellos.front() == to_b);
-  CHECK(pair.a->stats(2).up);
+  CHECK(pair.a->stats(2).is_up);
   CHECK(pair.a->lines.count("peer is up") == 1);
 }
 
@@ -314,7 +314,7 @@ TEST_CASE("a refusal reaches the dialer with its reason, and may be taken back",
   CHECK(a.events.heard().refusals.front() == "node 1 was wiped: start it with --join");
   CHECK(a.lines.count("a peer refuses this node") == 0);  // the owner logs it
   CHECK(a.events.heard().ups.empty());
-  CHECK_FALSE(a.stats(2).up);
+  CHECK_FALSE(a.stats(2).is_up);
   b.events.refuse_with("");
   CHECK(a.events.wait_up(2));
 }
@@ -324,7 +324,7 @@ TEST_CASE("nothing is dialed before the node has something to say about itself",
   Recorder events(1);
   const Lines lines;
   auto peers =
-      Peers::start(options_of(1, free_port(), {{{2}, at(sink.port())}}), events, lines.log);
+      GrpcNetwork::start(options_of(1, free_port(), {{{2}, at(sink.port())}}), events, lines.log);
   REQUIRE(peers);
   pollfd arrival{sink.fd(), POLLIN, 0};
   CHECK(::poll(&arrival, 1, 300) == 0);
@@ -471,9 +471,9 @@ TEST_CASE("large values of all kinds arrive whole, with what was sent between th
   Pair pair;
   const std::string value(3'000'000, 'v');
   pair.a->peers->send({1}, append(1, 2, 1, value));
-  CHECK(pair.a->peers->forward({2}, ForwardedRequest{1, {1}, value, 0, {}}) ==
+  CHECK(pair.a->peers->send_forwarded({2}, ForwardedRequest{1, {1}, value, 0, {}}) ==
         PeerLink::PushResult::kQueued);
-  CHECK(pair.a->peers->forward({2}, ForwardedReply{2, 0, {}, 0, 0, 0, value}) ==
+  CHECK(pair.a->peers->send_forwarded({2}, ForwardedReply{2, 0, {}, 0, 0, 0, value}) ==
         PeerLink::PushResult::kQueued);
   pair.a->peers->flush();
   for (std::uint64_t round = 2; round <= 20; ++round) {
@@ -520,9 +520,9 @@ TEST_CASE("messages at the queue's bound are lost and counted") {
 TEST_CASE("a node of 1.0 is sent no larger message than its settings provide for") {
   PeerLink link({.configured_message_size_bytes = 5'000}, 1);
   const PeerMessage large{{0}, append(1, 2, 1, std::string(6'000, 'v'))};
-  link.up(0, kProtocolWithLargeMessages - 1);
+  link.on_connected(0, kLargeMessageProtocolVersion - 1);
   CHECK(link.push(large) == PeerLink::PushResult::kTooLarge);
-  link.up(0);
+  link.on_connected(0);
   CHECK(link.push(large) == PeerLink::PushResult::kQueued);
 }
 
@@ -730,7 +730,7 @@ TEST_CASE("a port that is taken is a clear error") {
   const Sink sink;
   Recorder events(1);
   const Lines lines;
-  const auto peers = Peers::start(options_of(1, sink.port(), {}), events, lines.log);
+  const auto peers = GrpcNetwork::start(options_of(1, sink.port(), {}), events, lines.log);
   REQUIRE_FALSE(peers);
   CHECK(peers.error().text ==
         "can't listen on " + at(sink.port()) +
@@ -743,7 +743,7 @@ TEST_CASE("two nodes can't share a port") {
   const Node first(1, options_of(1, port, {}));
   Recorder events(2);
   const Lines lines;
-  CHECK_FALSE(Peers::start(options_of(2, port, {}), events, lines.log));
+  CHECK_FALSE(GrpcNetwork::start(options_of(2, port, {}), events, lines.log));
 }
 
 TEST_CASE("an address that isn't this machine's, or isn't one, is a clear error") {
@@ -751,10 +751,10 @@ TEST_CASE("an address that isn't this machine's, or isn't one, is a clear error"
   const Lines lines;
   PeerOptions options = options_of(1, 0, {});
   options.listen_addr = "192.0.2.1:7379";
-  CHECK_THAT(Peers::start(options, events, lines.log).error().text,
+  CHECK_THAT(GrpcNetwork::start(options, events, lines.log).error().text,
              ContainsSubstring(": Cannot assign requested address"));
   options.listen_addr = "nonsense";
-  CHECK_FALSE(Peers::start(options, events, lines.log));
+  CHECK_FALSE(GrpcNetwork::start(options, events, lines.log));
 }
 
 // ---- Hostile callers ----------------------------------------------------------------------------

@@ -40,7 +40,7 @@ class SmallPort {
   // Returns when the connection was accepted.
   [[nodiscard]] tests::Socket connect() {
     tests::Socket socket = tests::tcp_socket();
-    const sockaddr_in to = tests::loopback(static_cast<tests::Port>(port.number()));
+    const sockaddr_in to = tests::loopback(static_cast<tests::Port>(port.port_number()));
     REQUIRE(::connect(socket.fd(), reinterpret_cast<const sockaddr*>(&to), sizeof to) == 0);
     ++connected_;
     REQUIRE(eventually([&] {
@@ -69,7 +69,7 @@ TEST_CASE("a flood closes its own connections, and not one that has authenticate
   sockaddr_in from{};
   socklen_t size = sizeof from;
   REQUIRE(::getsockname(peer.fd(), reinterpret_cast<sockaddr*>(&from), &size) == 0);
-  small.port.trust("ipv4:127.0.0.1:" + std::to_string(ntohs(from.sin_port)));
+  small.port.mark_authenticated("ipv4:127.0.0.1:" + std::to_string(ntohs(from.sin_port)));
   std::vector<tests::Socket> flood;
   while (flood.size() < 30) flood.push_back(small.connect());
   CHECK(eventually([&] { return has_ended(flood.front()); }));
@@ -78,10 +78,10 @@ TEST_CASE("a flood closes its own connections, and not one that has authenticate
 }
 
 TEST_CASE("the port understands gRPC's names of IPv6 peers", "[peer]") {
-  using peer_detail::host_port_of;
-  CHECK(host_port_of("ipv6:%5B::1%5D:34567") == HostPort{"::1", 34567});
-  CHECK(host_port_of("ipv6:%5Bfe80::1%252%5D:1") == HostPort{"fe80::1", 1});
-  CHECK(host_port_of("ipv6:[2001:db8::1]:2") == HostPort{"2001:db8::1", 2});
+  using peer_detail::parse_grpc_address;
+  CHECK(parse_grpc_address("ipv6:%5B::1%5D:34567") == HostPort{"::1", 34567});
+  CHECK(parse_grpc_address("ipv6:%5Bfe80::1%252%5D:1") == HostPort{"fe80::1", 1});
+  CHECK(parse_grpc_address("ipv6:[2001:db8::1]:2") == HostPort{"2001:db8::1", 2});
 }
 
 }  // namespace seshat::port_test

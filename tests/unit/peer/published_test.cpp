@@ -13,7 +13,7 @@
 namespace seshat::published_test {
 namespace {
 
-Published message(std::string text) { return {PublishedKind::kMessage, 0, 1, "c" + text}; }
+Published message(std::string text) { return {PubSubMessageKind::kMessage, 0, 1, "c" + text}; }
 
 std::string sent_text(const std::vector<Published>& parts) {
   std::string text;
@@ -25,17 +25,18 @@ std::string sent_text(const std::vector<Published>& parts) {
 
 TEST_CASE("a long message is cut into parts, between which other messages go", "[published]") {
   PeerLink link({.frame_size_bytes = 8'000}, 1);
-  CHECK(link.push(message("lost")) == PeerLink::PushResult::kLost);  // not up
-  link.up(0);
+  CHECK(link.push(message("lost")) == PeerLink::PushResult::kDropped);  // not up
+  link.on_connected(0);
   const std::string text(5'000, 'x');
   link.push(message(text));
   link.push(message("next"));
   peer_detail::FrameAssembler assembly(8'000);
   std::string received;
-  for (std::size_t size_bytes = 0; const std::optional<Frame> frame = link.take(size_bytes);) {
+  for (std::size_t size_bytes = 0;
+       const std::optional<Frame> frame = link.take_next_frame(size_bytes);) {
     CHECK(frame->piece.size() <= 8'000 / 4);
     if (frame->body_size_bytes != 0) link.push({GroupId{1}, {{1}, {2}, {1}, raft::RequestVote{}}});
-    const std::optional<Frame> whole = *assembly.take(*frame);
+    const std::optional<Frame> whole = *assembly.add_frame(*frame);
     if (whole) received += whole->messages.empty() ? sent_text(whole->published) : "vote";
   }
   CHECK(received == "votec" + text + "cnext");
@@ -43,7 +44,7 @@ TEST_CASE("a long message is cut into parts, between which other messages go", "
 
 TEST_CASE("floods of all other kinds neither drop nor delay a message of SQL", "[published]") {
   PeerLink link({.max_forwarded = 100, .max_published = 100}, 1);
-  link.up(0);
+  link.on_connected(0);
   const std::string text(100'000, 'x');
   const auto flood = [&](const auto& each) {
     while (link.push(each) == PeerLink::PushResult::kQueued) continue;
@@ -54,23 +55,24 @@ TEST_CASE("floods of all other kinds neither drop nor delay a message of SQL", "
   const EncodedMessage sql{MessageKind::kSqlTunnel, "SELECT 1"};
   CHECK(link.push(sql) == PeerLink::PushResult::kQueued);
   std::size_t size_bytes = 0;
-  CHECK(link.take(size_bytes)->encoded.back() == sql);
+  CHECK(link.take_next_frame(size_bytes)->encoded.back() == sql);
 }
 
 TEST_CASE("a large reply keeps its place among its kind, and other kinds overtake it",
           "[published]") {
   PeerLink link({}, 1);
-  link.up(0);
+  link.on_connected(0);
   const EncodedMessage large{MessageKind::kRemoteReply, std::string(3 << 20, 'x')};
   const EncodedMessage next{MessageKind::kRemoteReply, "next"};
   const EncodedMessage other{MessageKind::kSqlReport, "other"};
   for (const EncodedMessage& each : {large, next, other}) link.push(each);
   peer_detail::FrameAssembler assembly(4 << 20);
   std::vector<EncodedMessage> received;
-  for (std::size_t size_bytes = 0; const std::optional<Frame> frame = link.take(size_bytes);) {
+  for (std::size_t size_bytes = 0;
+       const std::optional<Frame> frame = link.take_next_frame(size_bytes);) {
     std::string bytes;
     codec::encode(*frame, bytes);
-    const std::optional<Frame> whole = *assembly.take(*codec::decode_frame(bytes));
+    const std::optional<Frame> whole = *assembly.add_frame(*codec::decode_frame(bytes));
     if (whole) received.insert(received.end(), whole->encoded.begin(), whole->encoded.end());
   }
   CHECK(received == std::vector{other, large, next});
@@ -79,27 +81,27 @@ TEST_CASE("a large reply keeps its place among its kind, and other kinds overtak
 TEST_CASE("the queue of published messages is bounded, and empty after a broken connection",
           "[published]") {
   PeerLink link({.max_published = 3, .max_published_size_bytes = 1'000}, 1);
-  link.up(0);
+  link.on_connected(0);
   CHECK(link.push(message(std::string(2'000, 'x'))) ==
         PeerLink::PushResult::kQueued);  // of any size
-  CHECK(link.push(message("a")) == PeerLink::PushResult::kLost);
+  CHECK(link.push(message("a")) == PeerLink::PushResult::kDropped);
   CHECK(link.stats().dropped_published == 1);
-  link.down(0);
-  link.up(0);
+  link.on_disconnected(0);
+  link.on_connected(0);
   for (int i = 0; i < 3; ++i) CHECK(link.push(message("a")) == PeerLink::PushResult::kQueued);
-  CHECK(link.push(message("a")) == PeerLink::PushResult::kLost);
+  CHECK(link.push(message("a")) == PeerLink::PushResult::kDropped);
   std::size_t size_bytes = 0;
-  const std::optional<Frame> frame = link.take(size_bytes);
+  const std::optional<Frame> frame = link.take_next_frame(size_bytes);
   REQUIRE(frame);
   CHECK(sent_text(frame->published) == "cacaca");
-  CHECK_FALSE(link.take(size_bytes));
+  CHECK_FALSE(link.take_next_frame(size_bytes));
 }
 
 TEST_CASE("a frame with published messages is read as it was written", "[published]") {
   Frame frame;
-  frame.published = {{PublishedKind::kMessage, 0, 1, "text"},
-                     {PublishedKind::kShardMessage},
-                     {PublishedKind::kResumed, 77}};
+  frame.published = {{PubSubMessageKind::kMessage, 0, 1, "text"},
+                     {PubSubMessageKind::kShardMessage},
+                     {PubSubMessageKind::kResumed, 77}};
   std::string bytes;
   codec::encode(frame, bytes);
   const Result<Frame> read = codec::decode_frame(bytes);
@@ -113,12 +115,12 @@ TEST_CASE("a frame with published messages is read as it was written", "[publish
 
 TEST_CASE("a kind of published message that only newer nodes know is skipped", "[published]") {
   Frame frame;
-  frame.published = {{static_cast<PublishedKind>(200)}, {PublishedKind::kPause}};
+  frame.published = {{static_cast<PubSubMessageKind>(200)}, {PubSubMessageKind::kPause}};
   std::string bytes;
   codec::encode(frame, bytes);
   const Result<Frame> read = codec::decode_frame(bytes);
   REQUIRE(read);
-  CHECK(read->published == std::vector<Published>{{PublishedKind::kPause}});
+  CHECK(read->published == std::vector<Published>{{PubSubMessageKind::kPause}});
 }
 
 }  // namespace seshat::published_test

@@ -25,15 +25,15 @@ using namespace std::chrono_literals;
 using namespace seshat::peer_tests;
 using seshat::Error;
 using seshat::GroupId;
+using seshat::GrpcNetwork;
 using seshat::Index;
 using seshat::NodeId;
 using seshat::PeerOptions;
-using seshat::Peers;
 using seshat::Result;
-using seshat::SnapshotAnswer;
 using seshat::SnapshotChunk;
 using seshat::SnapshotMetadata;
 using seshat::SnapshotOffer;
+using seshat::SnapshotOfferDecision;
 using seshat::SnapshotReader;
 using seshat::SnapshotReply;
 using seshat::SnapshotRows;
@@ -79,7 +79,7 @@ class MemoryReader final : public SnapshotReader {
       seshat::append_row(row->first, row->second, read.rows);
       read.last_key = row->first;
     }
-    read.last = row == rows_.end();
+    read.is_last_chunk = row == rows_.end();
     bytes += read.rows.size();
     ++calls;
     inside_ = false;
@@ -177,7 +177,8 @@ class Receiver final : public Recorder {
     return told_;
   }
 
-  void on_snapshot_offer(SnapshotOffer offer, std::function<void(SnapshotAnswer)> answer) override {
+  void on_snapshot_offer(SnapshotOffer offer,
+                         std::function<void(SnapshotOfferDecision)> answer) override {
     const std::uint64_t group = offer.metadata.group.value;
     std::optional<SnapshotReply> reply;
     {
@@ -200,12 +201,14 @@ class Receiver final : public Recorder {
     }
     done({Status::kInstalled, "", "", Index{77}, 0});
   }
-  void on_snapshot_broken(GroupId, std::shared_ptr<SnapshotWriter>, std::string reason) override {
+  void on_snapshot_interrupted(GroupId, std::shared_ptr<SnapshotWriter>,
+                               std::string reason) override {
     const std::lock_guard lock(lock_);
     told_.broken.push_back(std::move(reason));
     changed_.notify_all();
   }
-  void on_snapshot_failed(GroupId, std::shared_ptr<SnapshotWriter>, std::string reason) override {
+  void on_snapshot_write_failed(GroupId, std::shared_ptr<SnapshotWriter>,
+                                std::string reason) override {
     const std::lock_guard lock(lock_);
     told_.failed.push_back(std::move(reason));
     changed_.notify_all();
@@ -224,7 +227,7 @@ class Receiver final : public Recorder {
 struct ReceivingNode {
   explicit ReceivingNode(const PeerOptions& options) : events(2) { start(options); }
   void start(const PeerOptions& options) {
-    auto started = Peers::start(options, events, lines.log);
+    auto started = GrpcNetwork::start(options, events, lines.log);
     if (!started) FAIL(started.error().text);
     peers = std::move(*started);
     peers->set_hello(hello_of(2));
@@ -233,7 +236,7 @@ struct ReceivingNode {
 
   Lines lines;
   Receiver events;
-  std::unique_ptr<Peers> peers;
+  std::unique_ptr<GrpcNetwork> peers;
 };
 
 // Node 1 sends to node 2.
@@ -497,7 +500,7 @@ TEST_CASE("a slow writer is waited for, and no more than a window is read ahead 
   REQUIRE(writer->gate.wait_until_blocked());
   // Longer than the liveness timeout: the receiver says that it is there.
   CHECK_FALSE(nodes.ends.wait(1, 1500ms));
-  CHECK(reader->calls == seshat::peer_detail::kMaxReadsInFlight);
+  CHECK(reader->calls == seshat::peer_detail::kMaxRowBatchesInFlight);
   CHECK(transfer->progress().connections == 1);
   writer->gate.open();
   REQUIRE(nodes.ends.wait());

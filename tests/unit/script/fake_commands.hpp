@@ -12,7 +12,7 @@
 
 namespace seshat::tests {
 
-class FakeCommands final : public script::Commands {
+class FakeCommands final : public script::ScriptHost {
  public:
   bool call(std::span<const std::string_view> args, resp::Protocol protocol,
             std::string& reply) override {

@@ -22,10 +22,10 @@ namespace seshat::interpreter_test {
 
 using script::Interpreter;
 using script::Limits;
-using script::Stop;
+using script::StopReason;
 
 struct Run {
-  Stop stopped;
+  StopReason stopped;
   std::string reply;
 };
 
@@ -34,19 +34,19 @@ Run run(Interpreter& lua, std::string_view body, const Limits& limits = {},
   tests::FakeCommands commands;
   std::string reply;
   resp::Writer writer(reply, resp::Protocol::kResp2);
-  const Stop stopped = lua.run({sha1_hex(body), body, {}, args}, limits, commands, writer);
+  const StopReason stopped = lua.run({sha1_hex(body), body, {}, args}, limits, commands, writer);
   return {stopped, reply};
 }
 
 std::string reply_of(Interpreter& lua, std::string_view body) {
   const Run result = run(lua, body);
-  CHECK(result.stopped == Stop::kNone);
+  CHECK(result.stopped == StopReason::kNone);
   return result.reply;
 }
 
 TEST_CASE("a script cannot leave anything for the next one", "[script]") {
   Interpreter lua;
-  REQUIRE(lua.problem().empty());
+  REQUIRE(lua.init_error().empty());
   const std::string changes =
       "local before = {getmetatable(KEYS) or 0, cjson.encode(1 / 3)} "
       "setmetatable(KEYS, {}) cjson.encode_number_precision(2) return before";
@@ -109,7 +109,7 @@ TEST_CASE("a script that runs too long is stopped, whatever it catches", "[scrip
   }));
   INFO(body);
   const Run result = run(lua, body);
-  CHECK((result.stopped == Stop::kSteps || result.reply.starts_with("-ERR")));
+  CHECK((result.stopped == StopReason::kStepLimit || result.reply.starts_with("-ERR")));
   CHECK(reply_of(lua, "return 1") == ":1\r\n");
 }
 
@@ -131,7 +131,7 @@ TEST_CASE("an instruction or a function that takes long counts as many steps", "
   }));
   constexpr std::uint64_t kTimes = 1000;
   Interpreter lua;
-  if (body.starts_with("t[i]")) lua.set_version(ClusterVersion::k1_0);
+  if (body.starts_with("t[i]")) lua.set_cluster_version(ClusterVersion::k1_0);
   INFO(body);
   (void)run(lua, "local x " + before + " for i = 1, 1000 do " + body + " end");
   CHECK(lua.used_steps() >= kTimes * least_steps);
@@ -141,9 +141,9 @@ TEST_CASE("a large script is not compiled where others wait, unless that was don
           "[script]") {
   Interpreter lua;
   const std::string body = "return 1" + std::string(500'000, ' ');
-  CHECK(run(lua, body, {.is_urgent = true}).stopped == Stop::kSteps);
+  CHECK(run(lua, body, {.must_return_quickly = true}).stopped == StopReason::kStepLimit);
   CHECK(run(lua, body).reply == ":1\r\n");
-  CHECK(run(lua, body, {.is_urgent = true}).reply == ":1\r\n");
+  CHECK(run(lua, body, {.must_return_quickly = true}).reply == ":1\r\n");
 }
 
 TEST_CASE("a script that needs too much memory is stopped, whatever it catches", "[script]") {
@@ -158,7 +158,7 @@ TEST_CASE("a script that needs too much memory is stopped, whatever it catches",
       "table.concat(t)",
   }));
   INFO(body);
-  CHECK(run(lua, body, {.steps = 500'000'000}).stopped == Stop::kMemory);
+  CHECK(run(lua, body, {.steps = 500'000'000}).stopped == StopReason::kMemoryLimit);
   CHECK(reply_of(lua, "return 1") == ":1\r\n");
 }
 
@@ -166,7 +166,7 @@ TEST_CASE("a script whose reply is too large is stopped", "[script]") {
   Interpreter lua;
   const std::string_view body =
       "local t = {} for i = 1, 1000 do t[i] = ('x'):rep(1e6) end return t";
-  CHECK(run(lua, body, {.steps = 500'000'000}).stopped == Stop::kReply);
+  CHECK(run(lua, body, {.steps = 500'000'000}).stopped == StopReason::kReplyTooLarge);
 }
 
 TEST_CASE("the limit of memory includes what libraries and commands need", "[script]") {
@@ -181,16 +181,16 @@ TEST_CASE("the limit of memory includes what libraries and commands need", "[scr
       "local s, t = ('x'):rep(1e6), {} for i = 1, 20 do t[i] = s end redis.pcall('del', unpack(t))",
   }));
   INFO(body);
-  CHECK(run(lua, body, {.memory_bytes = 8 << 20}).stopped == Stop::kMemory);
+  CHECK(run(lua, body, {.memory_bytes = 8 << 20}).stopped == StopReason::kMemoryLimit);
   CHECK(run(lua, "return #('x'):rep(3e6)", {.memory_bytes = 8 << 20}).reply == ":3000000\r\n");
-  CHECK(run(lua, body).stopped == Stop::kNone);
+  CHECK(run(lua, body).stopped == StopReason::kNone);
 }
 
 // Lua finds names and numbers of the source in hash tables. Without a limit, these two need
 // minutes.
 TEST_CASE("source whose texts or numbers all collide is refused soon", "[script]") {
   Interpreter lua;
-  lua.set_version(ClusterVersion::k1_0);  // in which such texts are easy to find
+  lua.set_cluster_version(ClusterVersion::k1_0);  // in which such texts are easy to find
   std::string texts = "return {";
   std::string numbers = "return {";
   for (std::uint32_t i = 0; i < 20'000; ++i) {
@@ -208,7 +208,7 @@ TEST_CASE("source whose texts or numbers all collide is refused soon", "[script]
     CHECK(run(lua, body).reply ==
           "-ERR Error compiling script (new function): it is too large\r\n");
     const std::string in_script = "return loadstring(ARGV[1]) and 1";
-    CHECK(run(lua, in_script, {}, {body}).stopped == Stop::kSteps);
+    CHECK(run(lua, in_script, {}, {body}).stopped == StopReason::kStepLimit);
   }
 }
 
@@ -232,8 +232,8 @@ TEST_CASE("a script pays for keys that collide only when their table has grown",
   };
   const std::string store = GENERATE("t[key] = 1", "rawset(t, key, 1)", "proxy[key] = 1");
   INFO(store);
-  CHECK(fill("32768", store) == Stop::kNone);
-  CHECK(fill("32767", store) == Stop::kSteps);
+  CHECK(fill("32768", store) == StopReason::kNone);
+  CHECK(fill("32767", store) == StopReason::kStepLimit);
 }
 
 TEST_CASE("a script pays for every kind of lookup among keys that collide", "[script]") {
@@ -272,7 +272,7 @@ TEST_CASE("weak tables keep their values, and __mode is an ordinary text", "[scr
 
 TEST_CASE("a command that can't be answered now stops the script", "[script]") {
   Interpreter lua;
-  CHECK(run(lua, "pcall(redis.call, 'fail') return 1").stopped == Stop::kAbandoned);
+  CHECK(run(lua, "pcall(redis.call, 'fail') return 1").stopped == StopReason::kAbortedByHost);
 }
 
 TEST_CASE("the seed decides about random numbers", "[script]") {
@@ -305,34 +305,35 @@ TEST_CASE("a function gives the same result, whether its library was just loaded
     tests::FakeCommands commands;
     std::string reply;
     resp::Writer writer(reply, resp::Protocol::kResp2);
-    CHECK(lua.run({"id", kBody, args, args, "f"}, {}, commands, writer) == Stop::kNone);
+    CHECK(lua.run({"id", kBody, args, args, "f"}, {}, commands, writer) == StopReason::kNone);
     return reply;
   };
   Interpreter first;
   Interpreter second;
   std::string problem;
   resp::Writer writer(problem, resp::Protocol::kResp2);
-  const Interpreter::Library* loaded = second.load("id", kBody, writer);
+  const Interpreter::Library* loaded = second.load_library("id", kBody, writer);
   REQUIRE(loaded != nullptr);
   REQUIRE(loaded->functions.size() == 1);
-  const std::uint64_t steps = second.compilation().steps;
+  const std::uint64_t steps = second.last_compile_result().steps;
   CHECK(steps > 100);
   const std::string expected = call(first);
   CHECK_THAT(expected, ContainsSubstring("argument "));
   CHECK(call(first) == expected);
   CHECK(call(second) == expected);
-  REQUIRE(first.load("id", kBody, writer) != nullptr);
-  CHECK(first.compilation().steps == steps);
+  REQUIRE(first.load_library("id", kBody, writer) != nullptr);
+  CHECK(first.last_compile_result().steps == steps);
 }
 
 TEST_CASE("a library can't register more text than it has steps", "[script]") {
   Interpreter lua;
   std::string problem;
   resp::Writer writer(problem, resp::Protocol::kResp2);
-  CHECK(lua.load("id",
-                 "local text = ('x'):rep(1e6) for i = 1, 1000 do redis.register_function{"
-                 "function_name = 'f' .. i, description = text, callback = function() end} end",
-                 writer) == nullptr);
+  CHECK(lua.load_library(
+            "id",
+            "local text = ('x'):rep(1e6) for i = 1, 1000 do redis.register_function{"
+            "function_name = 'f' .. i, description = text, callback = function() end} end",
+            writer) == nullptr);
   CHECK(problem == "-ERR Error registering functions: ERR FUNCTION LOAD timeout\r\n");
 }
 
@@ -340,10 +341,10 @@ TEST_CASE("a library can't keep more memory than is saved", "[script]") {
   Interpreter lua;
   std::string problem;
   resp::Writer writer(problem, resp::Protocol::kResp2);
-  CHECK(lua.load("id",
-                 "local text = ('x'):rep(3e6) "
-                 "redis.register_function('f', function() return text end)",
-                 writer) == nullptr);
+  CHECK(lua.load_library("id",
+                         "local text = ('x'):rep(3e6) "
+                         "redis.register_function('f', function() return text end)",
+                         writer) == nullptr);
   CHECK(problem == "-ERR Error registering functions: ERR the library needs too much memory\r\n");
 }
 
@@ -366,7 +367,7 @@ TEST_CASE("a program finds out early that the system has no room for scripts", "
   REQUIRE(setrlimit(RLIMIT_AS, &low) == 0);
   const script::Arena arena;
   REQUIRE(setrlimit(RLIMIT_AS, &before) == 0);
-  CHECK(arena.is_open());
+  CHECK(arena.is_mapped());
 }
 
 }  // namespace seshat::interpreter_test

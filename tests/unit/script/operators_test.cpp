@@ -15,7 +15,7 @@ namespace seshat::operators_test {
 
 // Writes a call as <%a,b>.
 std::string rewritten(std::string_view source) {
-  std::string text = script::with_operator_calls(source).value_or("unchanged");
+  std::string text = script::rewrite_operators_as_calls(source).value_or("unchanged");
   for (const auto& [from, to] :
        {std::pair<std::string, std::string>{"((\"\")[\"", "<"}, {"\"](", ""}, {"))", ">"}}) {
     for (std::size_t at = 0; (at = text.find(from, at)) != text.npos;)
@@ -52,12 +52,12 @@ TEST_CASE("any text is accepted, and only grows", "[script]") {
   for (int i = 0; i < 20'000; ++i) {
     std::string text;
     while (random() % 12 != 0) text += pieces[random() % pieces.size()];
-    REQUIRE(script::with_operator_calls(text).value_or(text).size() >= text.size());
+    REQUIRE(script::rewrite_operators_as_calls(text).value_or(text).size() >= text.size());
   }
   for (const std::string_view level : {"(a%", "a^", "do a%1 "}) {
     std::string deep;
     while (deep.size() < 1'000'000) deep += level;
-    CHECK(script::with_operator_calls(deep).has_value());
+    CHECK(script::rewrite_operators_as_calls(deep).has_value());
   }
 }
 
@@ -70,7 +70,7 @@ std::string value_of(const std::string& expression) {
   std::string reply;
   resp::Writer writer(reply, resp::Protocol::kResp2);
   const std::string body = "local zero, one = 0, 1 return {ok = '' .. " + expression + "}";
-  REQUIRE(lua.run({sha1_hex(body), body}, {}, commands, writer) == script::Stop::kNone);
+  REQUIRE(lua.run({sha1_hex(body), body}, {}, commands, writer) == script::StopReason::kNone);
   return reply.substr(1, reply.size() - 3);
 }
 

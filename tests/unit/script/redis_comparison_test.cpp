@@ -63,7 +63,7 @@ class Connection {
   std::ofstream recording_;
 };
 
-class Redis final : public script::Commands {
+class Redis final : public script::ScriptHost {
  public:
   Redis() {
     if (const char* path = std::getenv("SESHAT_RECORD_REDIS")) real_.emplace(path);
@@ -114,8 +114,9 @@ TEST_CASE("scripts have the same replies as in Redis 7.4", "[script]") {
     redis.ask(std::vector<std::string_view>{"FLUSHALL"});
     std::string reply;
     resp::Writer writer(reply, resp::Protocol::kResp2);
-    const script::Stop stopped = lua.run({sha1_hex(body), body, keys, args}, {}, redis, writer);
-    CHECK(stopped == script::Stop::kNone);
+    const script::StopReason stopped =
+        lua.run({sha1_hex(body), body, keys, args}, {}, redis, writer);
+    CHECK(stopped == script::StopReason::kNone);
     CHECK(reply == expected);
     ++compared;
   }

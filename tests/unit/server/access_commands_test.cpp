@@ -55,7 +55,7 @@ struct Client {
   void turn() {
     do {
       host.attention = false;
-      input.erase(0, connection.consume(input));
+      input.erase(0, connection.process_input(input));
     } while (host.attention);
   }
   // Sends lines and takes what comes.
@@ -72,7 +72,7 @@ struct Client {
   }
   // What the server does when a pause has begun or ended.
   std::string go_on() {
-    connection.pause_changed();
+    connection.on_pause_changed();
     return got();
   }
 
@@ -134,7 +134,7 @@ TEST_CASE("a wrong request gets its error before NOAUTH, as in Redis", "[access]
   CHECK(client.ask("GET") == "-ERR wrong number of arguments for 'get' command\r\n");
   CHECK(client.ask("CLIENT NOSUCH") == "-ERR unknown subcommand 'NOSUCH'. Try CLIENT HELP.\r\n");
   CHECK(client.ask("QUIT") == "+OK\r\n");
-  CHECK(client.connection.closing());
+  CHECK(client.connection.is_closing());
 }
 
 TEST_CASE("AUTH accepts only the right password", "[access]") {
@@ -195,7 +195,7 @@ TEST_CASE("a client that is not authenticated can't send large requests", "[acce
     Client client("s3cret");
     client.input = bytes;
     const std::string got = client.got();
-    CHECK(client.connection.closing() == !got.empty());
+    CHECK(client.connection.is_closing() == !got.empty());
     return got;
   };
   CHECK(answer("*11\r\n") == "-ERR Protocol error: unauthenticated multibulk length\r\n");
@@ -205,7 +205,7 @@ TEST_CASE("a client that is not authenticated can't send large requests", "[acce
   client.ask("AUTH s3cret");
   client.input = "*11\r\n$20000\r\n";
   CHECK(client.got().empty());
-  CHECK_FALSE(client.connection.closing());
+  CHECK_FALSE(client.connection.is_closing());
 }
 
 // In one piece: the bound ends with the AUTH before it.
@@ -275,9 +275,9 @@ TEST_CASE("CLIENT KILL finds by every filter, all of them together", "[access]")
   CHECK(killed("TYPE normal") == Ids{8});
   CHECK(killed("TYPE pubsub").empty());
   CHECK(killed("TYPE normal SKIPME yes") == Ids{8});
-  CHECK_FALSE(client.connection.closing());
+  CHECK_FALSE(client.connection.is_closing());
   CHECK(killed("TYPE normal SKIPME no") == Ids{7, 8});
-  CHECK(client.connection.closing());
+  CHECK(client.connection.is_closing());
 }
 
 TEST_CASE("CLIENT KILL answers as Redis", "[access]") {
@@ -297,7 +297,7 @@ TEST_CASE("CLIENT KILL answers as Redis", "[access]") {
   CHECK(client.ask("CLIENT KILL") ==
         "-ERR wrong number of arguments for 'client|kill' command\r\n");
   CHECK(client.ask("CLIENT KILL 10.0.0.9:50000") == "+OK\r\n");  // oneself, by the old form
-  CHECK(client.connection.closing());
+  CHECK(client.connection.is_closing());
 }
 
 TEST_CASE("CLIENT REPLY: replies are left out, in their places", "[access]") {
@@ -365,8 +365,8 @@ TEST_CASE("a pause holds commands back in their order, and none is lost or done 
   CHECK(client.server().access.paused_until_ms() == 101'000);
   CHECK(client.ask("SET k v\r\nPING\r\nCLIENT UNPAUSE") == "");
   CHECK(client.connection.is_paused());
-  CHECK_FALSE(client.connection.may_consume());
-  CHECK(client.connection.owes_reply());
+  CHECK_FALSE(client.connection.can_process_input());
+  CHECK(client.connection.has_unanswered_request());
   CHECK(client.go_on() == "");  // it is not over yet
   CHECK(client.connection.is_paused());
   CHECK(client.db.proposed.empty());
@@ -428,7 +428,7 @@ TEST_CASE("WAIT replies after all earlier requests, with the replicas that are k
   Client client;
   client.server().replicas = 0;
   CHECK(client.ask("SET k v\r\nWAIT 1 0\r\nPING") == "");
-  CHECK_FALSE(client.connection.may_consume());
+  CHECK_FALSE(client.connection.can_process_input());
   client.server().replicas = 2;
   client.db.apply_next();
   CHECK(client.got() == "+OK\r\n:2\r\n+PONG\r\n");
@@ -451,9 +451,9 @@ TEST_CASE("EXEC waits for earlier reads, as a write does", "[access]") {
   Client client;
   client.db.has_lease = false;
   CHECK(client.ask("GET k\r\nEXEC") == "");
-  CHECK_FALSE(client.connection.may_consume());
+  CHECK_FALSE(client.connection.can_process_input());
   client.db.read_next();
-  CHECK(client.connection.may_consume());
+  CHECK(client.connection.can_process_input());
   CHECK(client.got() == "$-1\r\n-ERR EXEC without MULTI\r\n");
 }
 
@@ -545,9 +545,9 @@ TEST_CASE("LATENCY lists slow events in the layout of Redis", "[access]") {
 TEST_CASE("LATENCY HISTOGRAM counts the calls below each power of two", "[access]") {
   Client client;
   for (const std::uint64_t took_us : {0, 5, 7, 300})
-    client.server().stats.count("get", took_us, false);
-  client.server().stats.count("client|list", 1, false);
-  client.server().stats.count_refused("set");
+    client.server().stats.record_call("get", took_us, false);
+  client.server().stats.record_call("client|list", 1, false);
+  client.server().stats.record_refused_request("set");
   const std::string get = "$3\r\nget\r\n*4\r\n$5\r\ncalls\r\n:4\r\n$14\r\nhistogram_usec\r\n";
   CHECK(client.ask("LATENCY HISTOGRAM GET set nosuch") ==
         "*2\r\n" + get + "*6\r\n:1\r\n:1\r\n:8\r\n:3\r\n:512\r\n:4\r\n");
@@ -621,7 +621,7 @@ TEST_CASE("CONFIG SET passes pairs to the server and replies its errors", "[acce
   client.server().change_error = "ERR no";
   CHECK(client.ask("CONFIG SET timeout 1") == "-ERR no\r\n");
   CHECK_THAT(client.ask("CONFIG REWRITE"), StartsWith("-ERR Rewriting config file: not supported"));
-  client.server().stats.count("ping", 1, false);
+  client.server().stats.record_call("ping", 1, false);
   CHECK(client.ask("CONFIG RESETSTAT") == "+OK\r\n");
   std::string stats;
   client.server().stats.append_command_stats(stats);
@@ -675,11 +675,11 @@ TEST_CASE("COMMAND LIST filters as Redis does", "[access]") {
 TEST_CASE("flags and categories of the commands of operators are those of Redis", "[access]") {
   Client client;
   const auto words = [](std::string_view name) {
-    const Command* command = find_full_name(all_commands(), name);
+    const Command* command = find_by_full_name(all_commands(), name);
     std::string text;
     for (const auto flag : command_info::detail::flag_names(*command))
       text += std::string(flag) + " ";
-    for (const auto category : categories(*command)) {
+    for (const auto category : acl_categories_of(*command)) {
       text += std::string(category) + " ";
     }
     return text;

@@ -49,7 +49,7 @@ TEST_CASE("a secret is itself and nothing else", "[access]") {
 TEST_CASE("default is the only user; if no password is set, any password is accepted", "[access]") {
   AccessControl access;
   const auto admits = [&](std::string_view user, std::string_view password) {
-    return access.log_in(user, password) != nullptr;
+    return access.authenticate(user, password) != nullptr;
   };
   CHECK(admits("default", "anything"));
   CHECK_FALSE(admits("bob", "anything"));
@@ -62,17 +62,18 @@ TEST_CASE("default is the only user; if no password is set, any password is acce
 
 TEST_CASE("protected mode refuses clients on other machines while no password is set", "[access]") {
   AccessControl access;
-  CHECK(access.refuses("10.0.0.2:50000", "10.0.0.1:6379"));
-  CHECK(access.refuses("[2001:db8::2]:50000", "[2001:db8::1]:6379"));
-  CHECK(access.refuses("", ""));
-  CHECK_FALSE(access.refuses("127.0.0.1:50000", "127.0.0.1:6379"));
-  CHECK_FALSE(access.refuses("[::1]:50000", "[::1]:6379"));
-  CHECK_FALSE(access.refuses("10.0.0.1:50000", "10.0.0.1:6379"));  // this machine's own address
+  CHECK(access.is_denied_by_protected_mode("10.0.0.2:50000", "10.0.0.1:6379"));
+  CHECK(access.is_denied_by_protected_mode("[2001:db8::2]:50000", "[2001:db8::1]:6379"));
+  CHECK(access.is_denied_by_protected_mode("", ""));
+  CHECK_FALSE(access.is_denied_by_protected_mode("127.0.0.1:50000", "127.0.0.1:6379"));
+  CHECK_FALSE(access.is_denied_by_protected_mode("[::1]:50000", "[::1]:6379"));
+  CHECK_FALSE(access.is_denied_by_protected_mode("10.0.0.1:50000",
+                                                 "10.0.0.1:6379"));  // this machine's own address
   access.password = "s3cret";
-  CHECK_FALSE(access.refuses("10.0.0.2:50000", "10.0.0.1:6379"));
+  CHECK_FALSE(access.is_denied_by_protected_mode("10.0.0.2:50000", "10.0.0.1:6379"));
   access.password.clear();
   access.protected_mode = false;
-  CHECK_FALSE(access.refuses("10.0.0.2:50000", "10.0.0.1:6379"));
+  CHECK_FALSE(access.is_denied_by_protected_mode("10.0.0.2:50000", "10.0.0.1:6379"));
 }
 
 TEST_CASE("a host can't be dressed up as this machine", "[access]") {
@@ -87,21 +88,21 @@ TEST_CASE("a host can't be dressed up as this machine", "[access]") {
 
 TEST_CASE("of two pauses the wider and the longer holds, as in Redis", "[access]") {
   AccessControl access;
-  CHECK_FALSE(access.delays(true));
-  access.pause(AccessControl::Pause::kWrites, 500, 100);
-  CHECK(access.delays(true));
-  CHECK_FALSE(access.delays(false));
-  access.pause(AccessControl::Pause::kAll, 300, 100);
-  CHECK(access.delays(false));
+  CHECK_FALSE(access.is_command_paused(true));
+  access.pause(AccessControl::PauseMode::kWrites, 500, 100);
+  CHECK(access.is_command_paused(true));
+  CHECK_FALSE(access.is_command_paused(false));
+  access.pause(AccessControl::PauseMode::kAll, 300, 100);
+  CHECK(access.is_command_paused(false));
   CHECK(access.paused_until_ms() == 500);
-  access.pause(AccessControl::Pause::kWrites, 400, 200);
-  CHECK(access.delays(false));
+  access.pause(AccessControl::PauseMode::kWrites, 400, 200);
+  CHECK(access.is_command_paused(false));
   CHECK(access.paused_until_ms() == 500);
-  access.pause(AccessControl::Pause::kWrites, 700, 600);  // the ones before are over
-  CHECK_FALSE(access.delays(false));
+  access.pause(AccessControl::PauseMode::kWrites, 700, 600);  // the ones before are over
+  CHECK_FALSE(access.is_command_paused(false));
   CHECK(access.paused_until_ms() == 700);
   access.unpause();
-  CHECK_FALSE(access.delays(true));
+  CHECK_FALSE(access.is_command_paused(true));
 }
 
 // ---- Statistics ---------------------------------------------------------------------------------
@@ -111,32 +112,32 @@ TEST_CASE("commands are counted with their time and their failures, errors by th
   ServerStats stats;
   constexpr std::string_view kGet = "get";
   constexpr std::string_view kSet = "set";
-  stats.count(kGet, 5, false);
-  stats.count(kGet, 6, true);
-  stats.count(kSet, 107, false);
-  stats.count(kGet, 0, false);
-  stats.count_refused(kGet);
-  stats.count_refused("");  // an unknown command
-  CHECK(stats.refused() == 2);
+  stats.record_call(kGet, 5, false);
+  stats.record_call(kGet, 6, true);
+  stats.record_call(kSet, 107, false);
+  stats.record_call(kGet, 0, false);
+  stats.record_refused_request(kGet);
+  stats.record_refused_request("");  // an unknown command
+  CHECK(stats.refused_request_count() == 2);
   std::string text;
   stats.append_command_stats(text);
   CHECK(text ==
         "cmdstat_get:calls=3,usec=11,usec_per_call=3.66,rejected_calls=1,failed_calls=1\r\n"
         "cmdstat_set:calls=1,usec=107,usec_per_call=107.00,rejected_calls=0,failed_calls=0\r\n");
-  stats.count_error("MOVED 1 a:1");
-  stats.count_error("ERR syntax error");
-  stats.count_error("ERR\r\n");
+  stats.record_error("MOVED 1 a:1");
+  stats.record_error("ERR syntax error");
+  stats.record_error("ERR\r\n");
   text.clear();
   stats.append_error_stats(text);
   CHECK(text == "errorstat_ERR:count=2\r\nerrorstat_MOVED:count=1\r\n");
-  CHECK(stats.errors() == 3);
+  CHECK(stats.error_count() == 3);
   stats.reset();
   text.clear();
   stats.append_command_stats(text);
   stats.append_error_stats(text);
   CHECK(text.empty());
-  CHECK(stats.errors() == 0);
-  stats.count(kGet, 1, false);
+  CHECK(stats.error_count() == 0);
+  stats.record_call(kGet, 1, false);
   stats.append_command_stats(text);
   CHECK(text ==
         "cmdstat_get:calls=1,usec=1,usec_per_call=1.00,rejected_calls=0,failed_calls=0\r\n");
@@ -144,10 +145,10 @@ TEST_CASE("commands are counted with their time and their failures, errors by th
 
 TEST_CASE("latencies are rounded up to powers of two, and refused calls have none", "[access]") {
   ServerStats stats;
-  for (int i = 0; i < 98; ++i) stats.count("get", 5, false);
-  stats.count("get", 8, false);
-  stats.count("get", 1000, false);
-  stats.count_refused("set");
+  for (int i = 0; i < 98; ++i) stats.record_call("get", 5, false);
+  stats.record_call("get", 8, false);
+  stats.record_call("get", 1000, false);
+  stats.record_refused_request("set");
   std::string text;
   stats.append_latency_stats(text);
   CHECK(text == "latency_percentiles_usec_get:p50=8.000,p99=16.000,p99.9=1024.000\r\n");
@@ -155,9 +156,9 @@ TEST_CASE("latencies are rounded up to powers of two, and refused calls have non
 
 TEST_CASE("kinds of errors are bounded, and all errors counted", "[access]") {
   ServerStats stats;
-  for (int i = 0; i < 1000; ++i) stats.count_error("E" + std::to_string(i) + " x");
-  stats.count_error(std::string(5000, 'x'));
-  CHECK(stats.errors() == 1001);
+  for (int i = 0; i < 1000; ++i) stats.record_error("E" + std::to_string(i) + " x");
+  stats.record_error(std::string(5000, 'x'));
+  CHECK(stats.error_count() == 1001);
   std::string text;
   stats.append_error_stats(text);
   CHECK(text.size() < 128 * 32);
@@ -197,10 +198,10 @@ TEST_CASE("the slow log keeps the newest entries, and never reuses an id", "[acc
 TEST_CASE("long requests are cut as Redis cuts them", "[access]") {
   const std::string longest(128, 'v');
   const std::string longer(1000, 'v');
-  CHECK(logged_arguments(Words{"set", longest, longer}) ==
+  CHECK(format_arguments_for_log(Words{"set", longest, longer}) ==
         std::vector<std::string>{"set", longest, longest + "... (872 more bytes)"});
-  CHECK(logged_arguments(Words(32, "k")).back() == "k");
-  const std::vector<std::string> cut = logged_arguments(Words(40, "k"));
+  CHECK(format_arguments_for_log(Words(32, "k")).back() == "k");
+  const std::vector<std::string> cut = format_arguments_for_log(Words(40, "k"));
   REQUIRE(cut.size() == 32);
   CHECK(cut[30] == "k");
   CHECK(cut[31] == "... (9 more arguments)");
@@ -209,17 +210,17 @@ TEST_CASE("long requests are cut as Redis cuts them", "[access]") {
 TEST_CASE("no password stands in the slow log", "[access]") {
   const std::string hidden = "(redacted)";
   using Logged = std::vector<std::string>;
-  CHECK(logged_arguments(Words{"AUTH", "p"}) == Logged{"AUTH", hidden});
-  CHECK(logged_arguments(Words{"auth", "default", "p"}) == Logged{"auth", hidden, hidden});
-  CHECK(logged_arguments(Words{"hello", "3", "Auth", "default", "p", "SETNAME", "n"}) ==
+  CHECK(format_arguments_for_log(Words{"AUTH", "p"}) == Logged{"AUTH", hidden});
+  CHECK(format_arguments_for_log(Words{"auth", "default", "p"}) == Logged{"auth", hidden, hidden});
+  CHECK(format_arguments_for_log(Words{"hello", "3", "Auth", "default", "p", "SETNAME", "n"}) ==
         Logged{"hello", "3", "Auth", hidden, hidden, "SETNAME", "n"});
-  CHECK(logged_arguments(Words{"config", "SET", "timeout", "1", "RequirePass", "p"}) ==
+  CHECK(format_arguments_for_log(Words{"config", "SET", "timeout", "1", "RequirePass", "p"}) ==
         Logged{"config", "SET", "timeout", "1", "RequirePass", hidden});
-  CHECK(logged_arguments(Words{"config", "set", "client.requirepass", "p"}) ==
+  CHECK(format_arguments_for_log(Words{"config", "set", "client.requirepass", "p"}) ==
         Logged{"config", "set", "client.requirepass", hidden});
-  CHECK(logged_arguments(Words{"config", "get", "requirepass", "p"}) ==
+  CHECK(format_arguments_for_log(Words{"config", "get", "requirepass", "p"}) ==
         Logged{"config", "get", "requirepass", "p"});
-  CHECK(logged_arguments(Words{"get", "auth"}) == Logged{"get", "auth"});
+  CHECK(format_arguments_for_log(Words{"get", "auth"}) == Logged{"get", "auth"});
 }
 
 // ---- Latency ------------------------------------------------------------------------------------
@@ -240,8 +241,8 @@ TEST_CASE("latency has a sample a second, of 160 seconds, and remembers the long
   CHECK(events.at("command").samples.size() == LatencyMonitor::kMaxSamples);
   CHECK(events.at("command").samples.back().at_secs == 399);
   CHECK(events.at("command").max_ms == 30);
-  CHECK(latency.forget("command"));
-  CHECK_FALSE(latency.forget("command"));
+  CHECK(latency.reset_event("command"));
+  CHECK_FALSE(latency.reset_event("command"));
 }
 
 // ---- CONFIG SET ---------------------------------------------------------------------------------
@@ -249,13 +250,13 @@ TEST_CASE("latency has a sample a second, of 160 seconds, and remembers the long
 TEST_CASE("every setting that may change is a key, and takes Redis' name or its own", "[access]") {
   for (const LiveSetting& setting : kLiveSettings) {
     INFO(setting.name);
-    REQUIRE(config::find_key(setting.path) != nullptr);
+    REQUIRE(config::find_setting(setting.path) != nullptr);
     CHECK(find_live_setting(setting.path) == &setting);
     CHECK(find_live_setting(setting.name) == &setting);
-    const std::string shown = show_live_setting(setting, Config{});
+    const std::string shown = format_live_setting(setting, Config{});
     Config config;
     CHECK_FALSE(change_live_settings(config, Words{setting.name, shown}));
-    CHECK(show_live_setting(setting, config) == shown);
+    CHECK(format_live_setting(setting, config) == shown);
   }
   CHECK(find_live_setting("TIMEOUT") != nullptr);
   CHECK(find_live_setting("port") == nullptr);
@@ -287,7 +288,7 @@ TEST_CASE("reloading a configuration changes only the settings that differ in it
   now.client.slowlog_max_entries = 6;
   now.log.level = LogLevel::kDebug;
   now.node.threads = at_start.node.threads + 1;
-  const ReloadResult read = merge_reloaded(at_start, at_start, now, live);
+  const ReloadResult read = merge_reloaded_config(at_start, at_start, now, live);
   CHECK(read.live.client.timeout == 77);
   CHECK(read.live.client.slowlog_max_entries == 6);
   CHECK(read.live.log.level == LogLevel::kDebug);
@@ -295,7 +296,7 @@ TEST_CASE("reloading a configuration changes only the settings that differ in it
   CHECK(read.changed.size() == 2);
   REQUIRE(read.keys_needing_restart.size() == 1);
   CHECK(read.keys_needing_restart.front()->path == "node.threads");
-  const ReloadResult again = merge_reloaded(at_start, now, now, read.live);
+  const ReloadResult again = merge_reloaded_config(at_start, now, now, read.live);
   CHECK(again.changed.empty());
   CHECK(again.keys_needing_restart.size() == 1);
 }
@@ -338,7 +339,7 @@ TEST_CASE("settings change together", "[access]") {
   CHECK(config.client.requirepass == "a b");
   CHECK_FALSE(config.client.protected_mode);
   CHECK(config.client.slowlog_slower_than_us == -1);
-  CHECK(show_live_setting(*find_live_setting("protected-mode"), config) == "no");
+  CHECK(format_live_setting(*find_live_setting("protected-mode"), config) == "no");
   CHECK_FALSE(change_live_settings(config, Words{"requirepass", ""}));
   CHECK(config.client.requirepass.empty());
 }
@@ -347,9 +348,9 @@ TEST_CASE("limits on the memory of clients are set and shown as in Redis", "[acc
   Config config;
   config.storage.memory_mb = 1000;
   const auto shown = [&](std::string_view name) {
-    return show_live_setting(*find_live_setting(name), config);
+    return format_live_setting(*find_live_setting(name), config);
   };
-  CHECK(shown("maxmemory-clients") == std::to_string(memory_shares(1000).clients_mb << 20));
+  CHECK(shown("maxmemory-clients") == std::to_string(memory_budget(1000).clients_mb << 20));
   CHECK(shown("client-output-buffer-limit") == "normal 268435456 0 0 pubsub 33554432 8388608 60");
   CHECK_FALSE(change_live_settings(
       config,
@@ -414,7 +415,7 @@ TEST_CASE("a request that is answered later is logged as one that is answered at
   const std::string longer(129, 'x');
   for (const Words& args : {Words{"ping"}, Words{"set", "", longer}, Words(32, "k"),
                             Words(40, longer), Words{"acl", "setuser", "ann", ">secret"}}) {
-    CHECK(SavedArguments(args).logged() == logged_arguments(args));
+    CHECK(SavedArguments(args).format_for_log() == format_arguments_for_log(args));
   }
 }
 
@@ -427,7 +428,7 @@ TEST_CASE("every ignored setting accepts its own value, and is in the documentat
   for (const auto& [name, value] : settings) {
     INFO(name);
     std::vector<std::string_view> others;
-    CHECK_FALSE(ignored.change(Words{name, value}, others));
+    CHECK_FALSE(ignored.handle_config_set(Words{name, value}, others));
     CHECK(others.empty());
     CHECK(find_live_setting(name) == nullptr);
     CHECK(page.find('`' + name + '`') != std::string::npos);
@@ -436,7 +437,7 @@ TEST_CASE("every ignored setting accepts its own value, and is in the documentat
 
 TEST_CASE("a policy that evicts keys is refused, because no key is ever evicted", "[access]") {
   std::vector<std::string_view> others;
-  CHECK(IgnoredSettings().change(Words{"maxmemory-policy", "allkeys-lru"}, others));
+  CHECK(IgnoredSettings().handle_config_set(Words{"maxmemory-policy", "allkeys-lru"}, others));
 }
 
 }  // namespace seshat::access_test

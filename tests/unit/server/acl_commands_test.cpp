@@ -28,7 +28,7 @@ class Node final : public ConnectionHost {
   [[nodiscard]] ServerControl& control() override { return server; }
   [[nodiscard]] const kv::Limits& limits() const override { return kv_limits; }
   void schedule_connection(std::uint64_t) override {}
-  void renew_users() override;
+  void reload_acl_users() override;
 
   tests::MachineStore db;
   tests::FixedServer server;
@@ -57,11 +57,11 @@ struct Client {
     input += "\r\n";
     std::string replies;
     do {
-      input.erase(0, connection.consume(input));
+      input.erase(0, connection.process_input(input));
       for (std::string block; !connection.output().empty(); replies += block) {
         connection.take_output(block);
       }
-    } while (node.db.commit() != 0 || (!input.empty() && connection.may_consume()));
+    } while (node.db.commit() != 0 || (!input.empty() && connection.can_process_input()));
     return replies;
   }
 
@@ -70,11 +70,11 @@ struct Client {
   std::string input;
 };
 
-void Node::renew_users() {
+void Node::reload_acl_users() {
   ChangedUsers changed = db.take_changed_users();
   if (changed.empty()) return;
-  server.access.users.apply(std::move(changed), all_commands());
-  for (Client* client : clients) client->connection.renew_permissions();
+  server.access.users.apply_cluster_changes(std::move(changed), all_commands());
+  for (Client* client : clients) client->connection.refresh_permissions();
 }
 
 std::string bulk(std::string_view text) {
@@ -122,18 +122,18 @@ TEST_CASE("the connections of a deleted user are closed", "[acl]") {
   admin.ask("ACL SETUSER bob on nopass +@all");
   client.ask("AUTH bob x");
   CHECK(admin.ask("ACL DELUSER bob nobody") == ":1\r\n");
-  CHECK(client.connection.closing());
-  CHECK_FALSE(admin.connection.closing());
+  CHECK(client.connection.is_closing());
+  CHECK_FALSE(admin.connection.is_closing());
   CHECK(admin.ask("ACL DELUSER alice default") == "-ERR The 'default' user cannot be removed\r\n");
 }
 
 TEST_CASE("a user that was deleted and created again is another one", "[acl]") {
-  UserChanges changes;
+  UserChangeQueue changes;
   Users users;
   const auto id_after = [&](std::vector<std::optional<acl::User>> states) {
-    for (auto& state : states) changes.changed("bob", std::move(state));
+    for (auto& state : states) changes.record_change("bob", std::move(state));
     changes.publish();
-    users.apply(changes.take(), all_commands());
+    users.apply_cluster_changes(changes.take_changes(), all_commands());
     return users.find("bob")->id;
   };
   const std::uint64_t id = id_after({acl::User{}});
@@ -150,11 +150,11 @@ TEST_CASE("a client does not become another user with the same name", "[acl]") {
   admin.ask("ACL SETUSER alice on >pw +@all ~*");
   node.server.access.users.set_acl_file_users(*own, all_commands());
   CHECK(client.ask("AUTH alice own") == "+OK\r\n");
-  client.connection.renew_permissions();
-  CHECK_FALSE(client.connection.closing());
+  client.connection.refresh_permissions();
+  CHECK_FALSE(client.connection.is_closing());
   node.server.access.users.set_acl_file_users({}, all_commands());
-  client.connection.renew_permissions();
-  CHECK(client.connection.closing());
+  client.connection.refresh_permissions();
+  CHECK(client.connection.is_closing());
 }
 
 TEST_CASE("a password of the default user is needed by new clients", "[acl]") {
@@ -184,7 +184,7 @@ TEST_CASE("wrong changes get the errors of Redis, and nothing is proposed", "[ac
   CHECK(client.ask("ACL SETUSER \"a b\"") ==
         "-ERR Usernames can't contain spaces or null characters\r\n");
   CHECK(client.ask("ACL FOO") == "-ERR unknown subcommand 'FOO'. Try ACL HELP.\r\n");
-  CHECK(node.db.machine.users().take().empty());
+  CHECK(node.db.machine.user_changes().take_changes().empty());
 }
 
 TEST_CASE("the log contains no password", "[acl]") {
@@ -281,10 +281,11 @@ TEST_CASE("INFO counts what was refused", "[acl]") {
   client.ask("AUTH u x\r\nGET b\r\nGET b\r\nDEL a\r\nPUBLISH c d\r\nAUTH u2 x");
   AclLog& log = node.server.access.acl_log;
   log.clear();
-  CHECK(log.count("key") == 2);
-  CHECK((log.count("command") == 1 && log.count("channel") == 1 && log.count("auth") == 1));
+  CHECK(log.denial_count("key") == 2);
+  CHECK((log.denial_count("command") == 1 && log.denial_count("channel") == 1 &&
+         log.denial_count("auth") == 1));
   node.server.reset_statistics();
-  CHECK(log.count("key") == 0);
+  CHECK(log.denial_count("key") == 0);
 }
 
 TEST_CASE("ACL LOG keeps only the beginning of what a client has sent", "[acl]") {
@@ -296,11 +297,11 @@ TEST_CASE("ACL LOG keeps only the beginning of what a client has sent", "[acl]")
   CHECK(entry.user.capacity() < 10'000);
 }
 
-// Until a new node has the data of its cluster (see Users::begin_waiting()).
+// Until a new node has the data of its cluster (see Users::restrict_until_loaded()).
 TEST_CASE("a new node tells newcomers about itself, and nothing else", "[acl]") {
   Node node;
   AccessControl& access = node.server.access;
-  access.users.begin_waiting(all_commands());
+  access.users.restrict_until_loaded(all_commands());
   Client client(node);
   CHECK(client.ask("PING") == "+PONG\r\n");
   for (const char* request : {"GET a", "SET a 1", "MULTI", "MONITOR", "SUBSCRIBE a", "CONFIG GET *",
@@ -315,15 +316,15 @@ TEST_CASE("a new node tells newcomers about itself, and nothing else", "[acl]") 
 TEST_CASE("requests of newcomers wait if the node will know its users soon", "[acl]") {
   Node node;
   AccessControl& access = node.server.access;
-  access.users.begin_waiting(all_commands());
+  access.users.restrict_until_loaded(all_commands());
   access.awaits_users = true;
   Client client(node);
   CHECK(client.ask("PING\r\nGET a") == "+PONG\r\n");
   CHECK(client.connection.is_paused());
   access.awaits_users = false;
-  access.users.end_waiting();
+  access.users.mark_cluster_users_loaded();
   client.connection.on_users_loaded();
-  client.connection.pause_changed();
+  client.connection.on_pause_changed();
   CHECK(client.ask("PING") == "$-1\r\n+PONG\r\n");
 }
 
@@ -332,16 +333,16 @@ TEST_CASE("a newcomer stays only if the default user needs no password", "[acl]"
   AccessControl& access = node.server.access;
   const auto come_in = [&](std::string_view password, std::string_view rule) {
     access.password = password;
-    access.users.begin_waiting(all_commands());
+    access.users.restrict_until_loaded(all_commands());
     Client client(node);
     client.ask("AUTH default s3cret");
     acl::User user = acl::default_user();
     const std::vector<std::string_view> rules = {rule};
-    CHECK_FALSE(acl::change_user(user, rules));
+    CHECK_FALSE(acl::apply_user_rules(user, rules));
     ChangedUsers changed;
     changed.users.emplace("default", user);
-    access.users.apply(changed, all_commands());
-    access.users.end_waiting();
+    access.users.apply_cluster_changes(changed, all_commands());
+    access.users.mark_cluster_users_loaded();
     client.connection.on_users_loaded();
     const std::string reply = client.ask("DBSIZE");
     node.clients.clear();
@@ -406,9 +407,9 @@ TEST_CASE("a subscriber is disconnected when it loses one of its channels", "[ac
   CHECK_THAT(client.ask("AUTH u x\r\nSUBSCRIBE news:a"), EndsWith("$6\r\nnews:a\r\n:1\r\n"));
   CHECK(client.ask("SUBSCRIBE sport\r\nPSUBSCRIBE news:a*") == kNoChannel + kNoChannel);
   admin.ask("ACL SETUSER u resetchannels &news:*");
-  CHECK_FALSE(client.connection.closing());
+  CHECK_FALSE(client.connection.is_closing());
   admin.ask("ACL SETUSER u resetchannels &other");
-  CHECK(client.connection.closing());
+  CHECK(client.connection.is_closing());
 }
 
 TEST_CASE("a client is disconnected when it loses a command whose effect lasts", "[acl]") {
@@ -424,9 +425,9 @@ TEST_CASE("a client is disconnected when it loses a command whose effect lasts",
   admin.ask("ACL SETUSER u on nopass +@all &* ~*");
   client.ask("AUTH u x\r\n" + request);
   admin.ask("ACL SETUSER u -get");
-  CHECK_FALSE(client.connection.closing());
+  CHECK_FALSE(client.connection.is_closing());
   admin.ask("ACL SETUSER u " + rule);
-  CHECK(client.connection.closing());
+  CHECK(client.connection.is_closing());
 }
 
 TEST_CASE("CLIENT LIST and KILL know the users of connections", "[acl]") {

@@ -39,7 +39,7 @@ struct Client {
     session.id = id;
     return session;
   }
-  void turn() { input.erase(0, connection.consume(input)); }
+  void turn() { input.erase(0, connection.process_input(input)); }
 
   Connection connection;
   std::string input;
@@ -65,7 +65,7 @@ class Node {
     }
     return entries;
   }
-  bool serve() { return host.blocked.serve(host.db, host.server.clock_ms); }
+  bool serve() { return host.blocked.run_wakeups_and_timeouts(host.db, host.server.clock_ms); }
   std::string got(std::size_t client) {
     std::string bytes;
     clients_[client].connection.take_output(bytes);
@@ -262,7 +262,7 @@ TEST_CASE("clients that wait for each other's element keep waiting during an ele
   CHECK(node.ask(1, "BRPOPLPUSH p q 0").empty());
   CHECK(node.ask(2, "BRPOPLPUSH q p 0").empty());
   node.host.db.refusal = Refusal::kNoQuorum;
-  node.host.blocked.expect_elements(0, "p");
+  node.host.blocked.wake_for_proposed_write(0, "p");
   CHECK(node.host.blocked.count() == 2);
 }
 
@@ -271,7 +271,7 @@ TEST_CASE("a waiting client gets null when its timeout has passed", "[blocking]"
   node.send(1, "BLPOP q 0.5");
   node.send(2, "BLMOVE q r LEFT LEFT 0.5");
   (void)node.settle();
-  CHECK(node.host.blocked.due_ms() == node.host.server.clock_ms + 500);
+  CHECK(node.host.blocked.next_deadline_ms() == node.host.server.clock_ms + 500);
   node.host.server.clock_ms += 499;
   (void)node.settle();
   CHECK(node.got(1).empty());
@@ -279,7 +279,7 @@ TEST_CASE("a waiting client gets null when its timeout has passed", "[blocking]"
   (void)node.settle();
   CHECK(node.got(1) == "*-1");
   CHECK(node.got(2) == "*-1");
-  CHECK_FALSE(node.host.blocked.due_ms());
+  CHECK_FALSE(node.host.blocked.next_deadline_ms());
 }
 
 TEST_CASE("later requests of a waiting client come after its element", "[blocking]") {
@@ -304,9 +304,9 @@ TEST_CASE("an element stays if the client that waited for it has gone", "[blocki
   Node node;
   CHECK(node.ask(1, "BLPOP q 0").empty());
   CHECK(node.ask(2, "BLPOP q 0").empty());
-  node.connection(1).disconnected();
-  CHECK(node.connection(1).idle());
-  node.connection(2).input_ended();  // it only reads on
+  node.connection(1).on_disconnected();
+  CHECK(node.connection(1).is_idle());
+  node.connection(2).on_input_eof();  // it only reads on
   CHECK(node.got(2) == "*-1");
   CHECK(node.ask(0, "RPUSH q a") == ":1");
   CHECK(node.ask(0, "LLEN q") == ":1");
@@ -320,13 +320,13 @@ TEST_CASE("a client that waits is read from, although its reply may need all the
   client.input = "BLPOP q 0\r\n";
   client.turn();
   CHECK(client.connection.is_blocked());
-  CHECK_FALSE(client.connection.may_consume());
+  CHECK_FALSE(client.connection.can_process_input());
   CHECK(client.connection.needs_input());
   client.input = "PING\r\n";
   client.turn();
   CHECK(client.input == "PING\r\n");
   CHECK_FALSE(client.connection.needs_input());
-  client.connection.input_ended();
+  client.connection.on_input_eof();
   (void)host.db.commit();
   CHECK_FALSE(client.connection.is_blocked());
 }
@@ -341,7 +341,7 @@ TEST_CASE("an element is offered to the next client if the first one leaves duri
   (void)node.host.db.commit();
   node.host.db.refusal = Refusal::kNoQuorum;
   (void)node.serve();  // the first one tries, and will try again
-  node.connection(1).disconnected();
+  node.connection(1).on_disconnected();
   node.host.db.refusal.reset();
   (void)node.settle();
   CHECK(node.got(2) == "*2 $1 q $1 a");
@@ -388,11 +388,11 @@ TEST_CASE("on a follower, a client does not miss what came while its pop was und
 TEST_CASE("CLIENT UNBLOCK ends the wait of a client", "[blocking]") {
   Node node;
   CHECK(node.ask(1, "BLPOP q 0").empty());
-  CHECK(node.host.blocked.unblock(2, WaitEnd::kTimeout));
+  CHECK(node.host.blocked.unblock_client(2, UnblockReason::kTimeout));
   CHECK(node.got(1) == "*-1");
-  CHECK_FALSE(node.host.blocked.unblock(2, WaitEnd::kTimeout));
+  CHECK_FALSE(node.host.blocked.unblock_client(2, UnblockReason::kTimeout));
   CHECK(node.ask(1, "BLPOP q 0").empty());
-  CHECK(node.host.blocked.unblock(2, WaitEnd::kUnblocked));
+  CHECK(node.host.blocked.unblock_client(2, UnblockReason::kUnblocked));
   CHECK(node.got(1) == "-UNBLOCKED client unblocked via CLIENT UNBLOCK");
 }
 
@@ -401,7 +401,7 @@ TEST_CASE("a node that stops refuses waiting clients", "[blocking]") {
   CHECK(node.ask(1, "BLPOP q 0").empty());
   node.host.blocked.stop();
   CHECK(node.got(1) == "-CLUSTERDOWN this node is stopping; nothing was done");
-  CHECK(node.connection(1).idle());
+  CHECK(node.connection(1).is_idle());
 }
 
 TEST_CASE("the other blocking commands reply as those that do not block", "[blocking]") {

@@ -113,7 +113,7 @@ TEST_CASE("the kind of a command says which function it has", "[commands]") {
     CHECK((command->kind == CommandKind::kContainer) ==
           (command->arity != -1 && !command->subcommands.empty()));
     // Scripts are tried as reads, and may always be a part of a transaction.
-    const bool runs_script = command->has(kScripting) && command->read != nullptr;
+    const bool runs_script = command->has_flag(kScripting) && command->read != nullptr;
     CHECK((command->read != nullptr) == (command->is_read() || runs_script));
     CHECK((command->write != nullptr) == (command->is_write() || runs_script));
   }
@@ -128,8 +128,8 @@ TEST_CASE("flags, keys and kinds of a command agree", "[commands]") {
     }
     // In Redis, FUNCTION LIST and the like do not count as reading data.
     const bool is_about_functions = command->name.starts_with("function|");
-    CHECK(command->has(kWrite) == command->is_write());
-    CHECK(command->has(kReadOnly) == (command->is_read() && !is_about_functions));
+    CHECK(command->has_flag(kWrite) == command->is_write());
+    CHECK(command->has_flag(kReadOnly) == (command->is_read() && !is_about_functions));
     const bool is_about_all = command->kind == CommandKind::kScan || command->name == "dbsize" ||
                               command->name == "swapdb" || command->name.starts_with("flush") ||
                               command->name.starts_with("script|") || is_about_functions;
@@ -138,7 +138,7 @@ TEST_CASE("flags, keys and kinds of a command agree", "[commands]") {
     const bool has_keys =
         command->keys.first != 0 || command->keys.numkeys_at != 0 || command->keys.streams_at != 0;
     CHECK(has_keys == (touches_keys && !is_about_all));
-    if (command->kind == CommandKind::kAdmin) CHECK(command->has(kAdmin));
+    if (command->kind == CommandKind::kAdmin) CHECK(command->has_flag(kAdmin));
     CHECK((command->keys.first == 0) == (command->keys.step == 0 || command->name == "msetex"));
     CHECK(has_keys == !command->keys.access.empty());
     CHECK(command->arity != 0);
@@ -218,8 +218,9 @@ TEST_CASE("keys are found where the table says", "[commands]") {
   for_each_key(pairs, words, [&](std::string_view key) { visited.push_back(key); });
   CHECK(visited == Words{"a", "b"});
   const std::vector<std::string_view> args(5);
-  CHECK((is_key(pairs, 1, args) && !is_key(pairs, 2, args) && is_key(pairs, 3, args)));
-  CHECK_FALSE((is_key(pairs, 0, args) || is_key(pairs, 5, args)));
+  CHECK((is_key_argument(pairs, 1, args) && !is_key_argument(pairs, 2, args) &&
+         is_key_argument(pairs, 3, args)));
+  CHECK_FALSE((is_key_argument(pairs, 0, args) || is_key_argument(pairs, 5, args)));
 }
 
 // ---- Errors before anything runs ----------------------------------------------------------------
@@ -293,10 +294,10 @@ TEST_CASE("DISCARD and RESET end a transaction", "[commands]") {
        {std::pair("DISCARD", "+OK\r\n"), std::pair("RESET", "+RESET\r\n")}) {
     Client client;
     CHECK(client.ask("MULTI") == "+OK\r\n");
-    CHECK(client.session.transaction.active());
+    CHECK(client.session.transaction.is_in_multi());
     CHECK(client.ask("MULTI") == "-ERR MULTI calls can not be nested\r\n");
     CHECK(client.ask(line) == reply);
-    CHECK_FALSE(client.session.transaction.active());
+    CHECK_FALSE(client.session.transaction.is_in_multi());
   }
 }
 
@@ -317,7 +318,7 @@ TEST_CASE("PING, ECHO, SELECT and QUIT answer as Redis", "[commands]") {
   CHECK(client.session.database == 15);
   CHECK(client.ask("SELECT 16") == "-ERR DB index is out of range\r\n");
   CHECK(client.ask("SELECT -1") == "-ERR DB index is out of range\r\n");
-  client.session.databases = 2;
+  client.session.database_count = 2;
   CHECK(client.ask("SELECT 2") == "-ERR DB index is out of range\r\n");
   CHECK(client.session.database == 15);
   CHECK(client.ask("RESET") == "+RESET\r\n");
@@ -398,7 +399,7 @@ TEST_CASE("RESET makes the connection as new", "[commands]") {
   CHECK(client.ask("RESET") == "+RESET\r\n");
   CHECK(client.session.protocol == resp::Protocol::kResp2);
   CHECK(client.session.name.empty());
-  CHECK_FALSE((client.session.read_only || client.session.transaction.active()));
+  CHECK_FALSE((client.session.read_only || client.session.transaction.is_in_multi()));
 }
 
 // ---- COMMAND ------------------------------------------------------------------------------------
@@ -428,11 +429,11 @@ TEST_CASE("COMMAND INFO of a subcommand names its container", "[commands]") {
 
 TEST_CASE("flags and categories are those of Redis 7.0.15", "[commands]") {
   const auto words = [](std::string_view name) {
-    const Command* command = find_full_name(all_commands(), name);
+    const Command* command = find_by_full_name(all_commands(), name);
     std::string text;
     for (const auto flag : command_info::detail::flag_names(*command))
       text += std::string(flag) + " ";
-    for (const auto category : categories(*command)) {
+    for (const auto category : acl_categories_of(*command)) {
       text += std::string(category) + " ";
     }
     return text;
@@ -461,7 +462,7 @@ TEST_CASE("categories that do not follow from groups and flags are those of Redi
           "[commands]") {
   using Names = std::vector<std::string_view>;
   const auto of = [](std::string_view name) {
-    return categories(*find_full_name(all_commands(), name));
+    return acl_categories_of(*find_by_full_name(all_commands(), name));
   };
   CHECK(of("eval") == Names{"@slow", "@scripting"});
   CHECK(of("fcall") == Names{"@slow", "@scripting"});
@@ -609,7 +610,7 @@ TEST_CASE("with many shards, another master stands in for an unknown leader", "[
 TEST_CASE("a lost leader stays listed, but calls itself a replica", "[commands]") {
   Client client;
   client.server.shown.shards[0].leader = NodeId{1};
-  client.server.shown.shards[0].is_led = false;
+  client.server.shown.shards[0].has_leader = false;
   CHECK_THAT(client.ask("CLUSTER SLOTS"), StartsWith("*1\r\n*4\r\n:0\r\n:16383\r\n"));
   CHECK_THAT(client.ask("HELLO"), ContainsSubstring(bulk("role") + bulk("replica")));
 }
@@ -619,11 +620,11 @@ TEST_CASE("a client that asks for the topology can be redirected, until RESET", 
     Client client;
     client.ask("CLUSTER INFO");
     client.ask("CLUSTER MYID");
-    CHECK_FALSE(client.session.follows_moved);
+    CHECK_FALSE(client.session.is_cluster_aware);
     client.ask(line);
-    CHECK(client.session.follows_moved);
+    CHECK(client.session.is_cluster_aware);
     client.ask("RESET");
-    CHECK_FALSE(client.session.follows_moved);
+    CHECK_FALSE(client.session.is_cluster_aware);
   }
 }
 
@@ -663,7 +664,7 @@ TEST_CASE("ROLE of a follower names its leader, ROLE of the leader its followers
   client.server.shown.shards[0].leader = NodeId{1};
   CHECK(client.ask("ROLE") == "*3\r\n" + bulk("master") + ":41\r\n*1\r\n*3\r\n" + bulk("10.0.0.2") +
                                   bulk("6380") + bulk("42"));
-  client.server.shown.shards[0].is_led = false;
+  client.server.shown.shards[0].has_leader = false;
   CHECK(client.ask("ROLE") ==
         "*5\r\n" + bulk("slave") + bulk("") + ":0\r\n" + bulk("connect") + ":41\r\n");
 }
@@ -674,9 +675,9 @@ TEST_CASE("SENTINEL gives the leader's address for any name, and null without on
   CHECK(client.ask(ask + "mymaster") == "*2\r\n" + bulk("10.0.0.2") + bulk("6380"));
   CHECK(client.ask(ask + "another") == client.ask(ask + "mymaster"));
   client.server.shown.nodes[1].tls_port = 7000;
-  client.session.by_tls = true;
+  client.session.uses_tls = true;
   CHECK(client.ask(ask + "mymaster") == "*2\r\n" + bulk("10.0.0.2") + bulk("7000"));
-  client.server.shown.shards[0].is_led = false;
+  client.server.shown.shards[0].has_leader = false;
   CHECK(client.ask(ask + "mymaster") == "*-1\r\n");
 }
 
@@ -700,7 +701,7 @@ TEST_CASE("SENTINEL MASTERS has an entry for each name of client.master_names", 
       CHECK(at(master, "quorum").text == "2");
     }
     CHECK(at(client.reply("SENTINEL MASTER any"), "name").text == "any");
-    client.server.shown.shards[0].is_led = false;
+    client.server.shown.shards[0].has_leader = false;
     CHECK(at(client.reply("SENTINEL MASTER any"), "flags").text == "master,s_down,o_down");
     client.server.shown.shards[0].leader = {};
     CHECK(at(client.reply("SENTINEL MASTER any"), "port").text == "0");
@@ -749,11 +750,11 @@ TEST_CASE("scripts describe their commands as the server does", "[commands]") {
     command.kind = CommandKind::kLocal;
     std::string out;
     resp::Writer reply(out, resp::Protocol::kResp3);
-    command_info::describe(command, reply);
+    command_info::describe_command(command, reply);
     return out;
   };
   permissions_detail::for_each_command(script_commands::kKeylessCommands, [&](const Command& own) {
-    const Command* const of_server = find_full_name(all_commands(), own.name);
+    const Command* const of_server = find_by_full_name(all_commands(), own.name);
     REQUIRE(of_server != nullptr);
     CHECK(described(own) == described(*of_server));
   });

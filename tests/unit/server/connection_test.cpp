@@ -59,8 +59,8 @@ struct Client {
   void turn() {
     do {
       host.attention = false;
-      input.erase(0, connection.consume(input));
-    } while (host.attention || (connection.may_consume() && !connection.needs_input()));
+      input.erase(0, connection.process_input(input));
+    } while (host.attention || (connection.can_process_input() && !connection.needs_input()));
   }
   Client& send(std::string_view lines) {
     input += lines;
@@ -99,7 +99,7 @@ TEST_CASE("local commands and reads from memory are answered immediately", "[con
   client.db.memory.set("k", "v");
   client.send("PING\r\nGET k\r\nGET x\r\n");
   CHECK(client.got() == "+PONG\r\n$1\r\nv\r\n$-1\r\n");
-  CHECK(client.connection.idle());
+  CHECK(client.connection.is_idle());
 }
 
 TEST_CASE("a pipeline that keeps the event loop busy lets other clients have a turn",
@@ -108,8 +108,8 @@ TEST_CASE("a pipeline that keeps the event loop busy lets other clients have a t
   client.host.fixed_server.tick_us = 1000;  // for each command
   std::string pipeline;
   for (int i = 0; i < 100; ++i) pipeline += "PING\r\n";
-  CHECK(client.connection.consume(pipeline) < pipeline.size() / 10);
-  CHECK((client.connection.may_consume() && !client.connection.needs_input()));
+  CHECK(client.connection.process_input(pipeline) < pipeline.size() / 10);
+  CHECK((client.connection.can_process_input() && !client.connection.needs_input()));
 }
 
 TEST_CASE("writes that may be slow are pipelined only while they turn out to be quick",
@@ -118,10 +118,10 @@ TEST_CASE("writes that may be slow are pipelined only while they turn out to be 
   const auto answer = [&](bool was_slow) {
     client.db.apply_next({Outcome::Kind::kReply, 0, ":0\r\n", was_slow});
     client.turn();
-    return client.connection.requests_enqueued() - client.connection.answered();
+    return client.connection.enqueued_request_count() - client.connection.answered_request_count();
   };
   for (int i = 0; i < 10; ++i) client.send("SUNIONSTORE a b c\r\n");
-  CHECK(client.connection.requests_enqueued() == 1);
+  CHECK(client.connection.enqueued_request_count() == 1);
   CHECK(answer(false) == 2);
   CHECK(answer(false) == 3);
   CHECK(answer(true) == 2);
@@ -190,7 +190,7 @@ TEST_CASE("a write is answered when it is applied", "[connection]") {
   Client client;
   client.send("SET k v\r\nDEL k j\r\n");
   CHECK(client.got().empty());
-  CHECK_FALSE(client.connection.idle());
+  CHECK_FALSE(client.connection.is_idle());
   REQUIRE(client.db.proposed.size() == 2);
   client.db.apply_next();
   client.db.apply_next({Outcome::Kind::kInteger, 2});
@@ -210,7 +210,7 @@ TEST_CASE("replies keep the order of requests, errors among them", "[connection]
 }
 
 TEST_CASE("answers that come out of order leave in order", "[connection]") {
-  Client client(RoutingTable(founding_map(2)));
+  Client client(RoutingTable(initial_shard_map(2)));
   client.send("SET {user1000}a 1\r\nSET foo 2\r\n");  // slots of two groups
   REQUIRE(client.db.proposed.size() == 2);
   std::swap(client.db.proposed[0], client.db.proposed[1]);
@@ -233,7 +233,7 @@ TEST_CASE("a read waits for the connection's own writes", "[connection]") {
 }
 
 TEST_CASE("a read waits for its own group's writes and no other's", "[connection]") {
-  Client client(RoutingTable(founding_map(2)));
+  Client client(RoutingTable(initial_shard_map(2)));
   client.send("SET {user1000}a 1\r\nGET foo\r\n");
   CHECK(client.db.reads.empty());  // nothing was written in foo's group
   client.db.apply_next();
@@ -299,7 +299,7 @@ TEST_CASE("a read that is always interrupted by changes is served from a snapsho
           "[connection]") {
   Client client;
   client.db.memory.answer = Lookup::kNotInMemory;
-  client.db.disk.answer = Lookup::kNotInMemory;  // see answer_from()
+  client.db.disk.answer = Lookup::kNotInMemory;  // see answer_from_collections()
   client.db.frozen.set("k", "v");
   client.send("GET k\r\n");
   client.db.finish_disk_reads();  // a brief read
@@ -326,7 +326,7 @@ TEST_CASE("an immediate refusal gets the error text for its slot", "[connection]
   client.db.has_lease = false;
   client.send("SET foo v\r\nGET foo\r\nDEL a b\r\n");
   CHECK(client.got() == "-REFUSED 12182 1\r\n-REFUSED 12182 1\r\n-REFUSED 15495 1\r\n");
-  CHECK(client.connection.idle());
+  CHECK(client.connection.is_idle());
 }
 
 TEST_CASE("a write that failed is nothing that later reads wait for", "[connection]") {
@@ -349,8 +349,8 @@ TEST_CASE("an unknown outcome ends the connection after the replies before it, i
   client.db.fail_next(refusal);
   client.db.apply_next();
   CHECK(client.got() == (is_unknown ? "+OK\r\n" : "+OK\r\n-REFUSED 3300 2\r\n+OK\r\n+PONG\r\n"));
-  CHECK(client.connection.idle());
-  CHECK(client.connection.closing() == is_unknown);
+  CHECK(client.connection.is_idle());
+  CHECK(client.connection.is_closing() == is_unknown);
 }
 
 TEST_CASE("a read waits for the later write, whatever became of the one before it",
@@ -367,15 +367,15 @@ TEST_CASE("a read waits for the later write, whatever became of the one before i
 }
 
 TEST_CASE("a command that carries values between slots is refused", "[connection]") {
-  Client client(RoutingTable(founding_map(2)));
-  const std::string crossed = "-" + std::string(key_scope::kCrossSlot) + "\r\n";
+  Client client(RoutingTable(initial_shard_map(2)));
+  const std::string crossed = "-" + std::string(key_scope::kCrossSlotError) + "\r\n";
   CHECK(client.send("RENAME {user1000}a foo\r\nSUNION foo {user1000}a\r\n").got() ==
         crossed + crossed);
   CHECK(client.db.proposed.empty());
 }
 
 TEST_CASE("a shard whose log is full delays only its own writes", "[connection]") {
-  Client client(RoutingTable(founding_map(2)));
+  Client client(RoutingTable(initial_shard_map(2)));
   client.db.full_group = GroupId{3};
   client.send("SET {user1000}a 1\r\nSET foo 2\r\n");
   REQUIRE(client.db.proposed.size() == 1);
@@ -385,7 +385,7 @@ TEST_CASE("a shard whose log is full delays only its own writes", "[connection]"
 
 // Since 1.1, it is a transaction (node/coordinator_test.cpp).
 TEST_CASE("FLUSHALL is answered after the last shard", "[connection]") {
-  Client client(RoutingTable(founding_map(2)));
+  Client client(RoutingTable(initial_shard_map(2)));
   client.db.version = ClusterVersion::k1_0;
   client.send("FLUSHALL\r\nPING\r\n");
   REQUIRE(client.db.proposed.size() == 2);
@@ -396,7 +396,7 @@ TEST_CASE("FLUSHALL is answered after the last shard", "[connection]") {
 }
 
 TEST_CASE("if a part of FLUSHALL fails, its outcome is unknown", "[connection]") {
-  Client client(RoutingTable(founding_map(2)));
+  Client client(RoutingTable(initial_shard_map(2)));
   client.db.version = ClusterVersion::k1_0;
   client.db.forwards_what_is_not_redirected = true;
   client.send("FLUSHALL\r\n");
@@ -410,7 +410,7 @@ TEST_CASE("if a part of FLUSHALL fails, its outcome is unknown", "[connection]")
 
 TEST_CASE("if all parts of FLUSHALL fail, the error is one that leaves the outcome open",
           "[connection]") {
-  Client client(RoutingTable(founding_map(2)));
+  Client client(RoutingTable(initial_shard_map(2)));
   client.db.version = ClusterVersion::k1_0;
   client.db.forwards_what_is_not_redirected = true;
   client.send("FLUSHALL\r\n");
@@ -421,7 +421,7 @@ TEST_CASE("if all parts of FLUSHALL fail, the error is one that leaves the outco
 }
 
 TEST_CASE("a part that no leader has accepted is repeated before later requests", "[connection]") {
-  Client client(RoutingTable(founding_map(2)));
+  Client client(RoutingTable(initial_shard_map(2)));
   client.db.version = ClusterVersion::k1_0;
   client.db.forwards_what_is_not_redirected = true;
   client.send("FLUSHALL\r\n");
@@ -436,14 +436,14 @@ TEST_CASE("a part that no leader has accepted is repeated before later requests"
 }
 
 TEST_CASE("a client may leave while parts of its request are under way", "[connection]") {
-  Client client(RoutingTable(founding_map(2)));
+  Client client(RoutingTable(initial_shard_map(2)));
   client.db.version = ClusterVersion::k1_0;
   client.send("FLUSHDB\r\n");
   client.db.apply_next();
-  client.connection.disconnected();
-  CHECK_FALSE(client.connection.idle());
+  client.connection.on_disconnected();
+  CHECK_FALSE(client.connection.is_idle());
   client.db.apply_next();
-  CHECK(client.connection.idle());
+  CHECK(client.connection.is_idle());
 }
 
 TEST_CASE("on a full disk, only commands that add data are refused", "[connection]") {
@@ -532,7 +532,7 @@ TEST_CASE("the first WATCH of an absent key has removals remembered", "[connecti
   Client client;
   client.send("WATCH k\r\nMULTI\r\nSET k v\r\nEXEC\r\n");
   REQUIRE(client.db.proposed.size() == 1);
-  CHECK(client.db.proposed[0].type == OperationType::kKeepRemovals);
+  CHECK(client.db.proposed[0].type == OperationType::kTrackRemovals);
   client.db.apply_next();
   client.db.read_next();
   client.send("");
@@ -615,7 +615,7 @@ TEST_CASE(
     "a transaction with RENAME between slots is refused; an empty one is answered "
     "immediately",
     "[connection]") {
-  Client client(RoutingTable(founding_map(2)));
+  Client client(RoutingTable(initial_shard_map(2)));
   client.send("MULTI\r\nSET a 1\r\nRENAME a b\r\nEXEC\r\nMULTI\r\nPING\r\nEXEC\r\n");
   CHECK_THAT(client.got(), ContainsSubstring("\r\n-CROSSSLOT "));
   client.send("MULTI\r\nEXEC\r\n");
@@ -628,17 +628,17 @@ TEST_CASE("QUIT is answered after earlier requests, and later ones are ignored",
   Client client;
   client.send("SET k v\r\nQUIT\r\nSET k w\r\n");
   CHECK(client.db.proposed.size() == 1);
-  CHECK(client.connection.closing());
-  CHECK_FALSE(client.connection.idle());
+  CHECK(client.connection.is_closing());
+  CHECK_FALSE(client.connection.is_idle());
   client.db.apply_next();
   CHECK(client.got() == "+OK\r\n+OK\r\n");
-  CHECK(client.connection.idle());
+  CHECK(client.connection.is_idle());
 }
 
 TEST_CASE("broken RESP is answered in its place, then the connection ends", "[connection]") {
   Client client;
   client.send("SET k v\r\n*1\r\n+x\r\nPING\r\n");
-  CHECK(client.connection.closing());
+  CHECK(client.connection.is_closing());
   client.db.apply_next();
   CHECK(client.got() == "+OK\r\n-ERR Protocol error: expected '$', got '+'\r\n");
 }
@@ -647,7 +647,7 @@ TEST_CASE("a browser that was tricked into calling is hung up on, as Redis does"
   for (const char* line : {"POST / HTTP/1.1\r\nSET k v\r\n", "Host: 127.0.0.1\r\nSET k v\r\n"}) {
     Client client;
     CHECK(client.send(line).got().empty());
-    CHECK(client.connection.closing());
+    CHECK(client.connection.is_closing());
     CHECK(client.db.proposed.empty());
   }
 }
@@ -655,13 +655,13 @@ TEST_CASE("a browser that was tricked into calling is hung up on, as Redis does"
 TEST_CASE("answers after the client has disconnected are discarded", "[connection]") {
   Client client;
   client.send("SET a 1\r\nSET b 2\r\n");
-  client.connection.disconnected();
+  client.connection.on_disconnected();
   client.db.apply_next();
-  CHECK_FALSE(client.connection.idle());  // somebody still holds a Waiter
+  CHECK_FALSE(client.connection.is_idle());  // somebody still holds a Waiter
   client.db.fail_next(Refusal::kUnknown);
   CHECK(client.got().empty());
-  CHECK(client.connection.idle());
-  CHECK_FALSE(client.connection.may_consume());
+  CHECK(client.connection.is_idle());
+  CHECK_FALSE(client.connection.can_process_input());
 }
 
 // ---- Elections ----------------------------------------------------------------------------------
@@ -677,7 +677,7 @@ TEST_CASE("what would be forwarded waits for a leader, and keeps its order", "[c
   CHECK(client.db.proposed.empty());
   CHECK(client.connection.is_paused());
   access.awaits_leader = false;
-  client.connection.pause_changed();
+  client.connection.on_pause_changed();
   client.turn();
   REQUIRE(client.db.proposed.size() == 1);
   client.db.apply_next({Outcome::Kind::kNone});
@@ -695,7 +695,7 @@ TEST_CASE("a client that can be redirected waits for a leader only to learn its 
   client.db.apply_next({Outcome::Kind::kInteger, 1});
   CHECK(client.got() == ":1\r\n");
   client.host.fixed_server.access.awaits_leader = false;
-  client.connection.pause_changed();
+  client.connection.on_pause_changed();
   CHECK(client.got() == "*2\r\n$8\r\n10.0.0.2\r\n$4\r\n6380\r\n");
 }
 
@@ -854,8 +854,8 @@ TEST_CASE("a node that stops refuses at once, and hangs up on clients that can't
   client.db.finish_disk_reads();  // what was posted
   const std::string got = client.got();
   CHECK((got.find("-REFUSED ") != std::string::npos) == asks);
-  CHECK(client.connection.closing() != asks);
-  CHECK(client.connection.idle());
+  CHECK(client.connection.is_closing() != asks);
+  CHECK(client.connection.is_idle());
 }
 
 TEST_CASE("a read that waits for a leader ends with its client", "[connection]") {
@@ -865,9 +865,9 @@ TEST_CASE("a read that waits for a leader ends with its client", "[connection]")
   client.send("WATCH k\r\n");
   client.host.fixed_server.access.awaits_leader = true;
   client.db.fail_next_read(Refusal::kNotLeader);
-  CHECK_FALSE(client.connection.idle());
-  client.connection.disconnected();
-  CHECK(client.connection.idle());
+  CHECK_FALSE(client.connection.is_idle());
+  client.connection.on_disconnected();
+  CHECK(client.connection.is_idle());
 }
 
 // ---- Bounds -------------------------------------------------------------------------------------
@@ -888,18 +888,19 @@ TEST_CASE("errors about limits name the setting, also where the size is known la
 TEST_CASE("a client with too many requests under way is not read from", "[connection]") {
   Client client;
   std::string lines;
-  for (std::size_t i = 0; i < Requests::Replies::kMaxReplies + 100; ++i) lines += "DEL k\r\n";
+  for (std::size_t i = 0; i < InFlightRequests::Replies::kMaxReplies + 100; ++i)
+    lines += "DEL k\r\n";
   client.send(lines);
-  CHECK(client.db.proposed.size() == Requests::Replies::kMaxReplies);
-  CHECK_FALSE(client.connection.may_consume());
+  CHECK(client.db.proposed.size() == InFlightRequests::Replies::kMaxReplies);
+  CHECK_FALSE(client.connection.can_process_input());
   client.db.apply_next({Outcome::Kind::kInteger, 0});
   client.turn();
-  CHECK(client.db.proposed.size() == Requests::Replies::kMaxReplies);
+  CHECK(client.db.proposed.size() == InFlightRequests::Replies::kMaxReplies);
   while (!client.db.proposed.empty()) {
     client.db.apply_next({Outcome::Kind::kInteger, 0});
     client.turn();
   }
-  CHECK(client.got().size() == 4 * (Requests::Replies::kMaxReplies + 100));
+  CHECK(client.got().size() == 4 * (InFlightRequests::Replies::kMaxReplies + 100));
 }
 
 TEST_CASE("values under way are bounded by their bytes", "[connection]") {
@@ -908,8 +909,8 @@ TEST_CASE("values under way are bounded by their bytes", "[connection]") {
   std::string lines;
   for (int i = 0; i < 200; ++i) lines += request;
   client.send(lines);
-  CHECK(client.db.proposed.size() <= Requests::Replies::kMaxReservedBytes / 65'536 + 1);
-  CHECK_FALSE(client.connection.may_consume());
+  CHECK(client.db.proposed.size() <= InFlightRequests::Replies::kMaxReservedBytes / 65'536 + 1);
+  CHECK_FALSE(client.connection.can_process_input());
 }
 
 // Small requests, large replies: the room must be taken before the replies come.
@@ -920,14 +921,14 @@ TEST_CASE("reads that wait are bounded by the replies they may bring", "[connect
   std::string lines;
   for (int i = 0; i < 1000; ++i) lines += "GET k\r\n";
   client.send(lines);
-  CHECK(client.db.reads.size() <= Requests::Replies::kMaxReservedBytes / 65'536 + 1);
-  CHECK_FALSE(client.connection.may_consume());
+  CHECK(client.db.reads.size() <= InFlightRequests::Replies::kMaxReservedBytes / 65'536 + 1);
+  CHECK_FALSE(client.connection.can_process_input());
   std::size_t size_bytes = 0;
   while (!client.db.reads.empty()) {
     while (!client.db.reads.empty()) client.db.read_next();  // all are answered at once
     size_bytes += client.got().size();
   }
-  CHECK(client.connection.idle());
+  CHECK(client.connection.is_idle());
   CHECK(size_bytes == 1000 * (65'536 + 10));
 }
 
@@ -940,8 +941,8 @@ TEST_CASE("a client that has disconnected leaves no output in memory", "[connect
   client.send(lines);
   while (!client.db.reads.empty()) client.db.read_next();
   CHECK(client.connection.memory_bytes() > 40 * 65'536);
-  client.connection.disconnected();
-  CHECK(client.connection.idle());
+  client.connection.on_disconnected();
+  CHECK(client.connection.is_idle());
   CHECK(client.connection.memory_bytes() < 100);
 }
 
@@ -952,9 +953,10 @@ TEST_CASE("a client that does not read its replies is read from all the same, an
   std::string lines;
   for (int i = 0; i < 1000; ++i) lines += "GET k\r\n";
   constexpr std::size_t kRepliesBytes = 1000 * (65'536 + 10);
-  const std::size_t used = client.connection.consume(lines);
+  const std::size_t used = client.connection.process_input(lines);
   // One look at a client makes little of them, so that the server can stop it.
-  CHECK(client.connection.memory_bytes() < 2 * Requests::Replies::kBlockSizeBytes + 140'000);
+  CHECK(client.connection.memory_bytes() <
+        2 * InFlightRequests::Replies::kBlockSizeBytes + 140'000);
   client.send(std::string_view(lines).substr(used));
   CHECK(client.input.empty());
   CHECK(client.connection.output_bytes() >= kRepliesBytes);
@@ -992,14 +994,14 @@ TEST_CASE("the room for a value grows at once, and shrinks slowly to a 32nd of t
           "[connection]") {
   ValueSizeEstimate large(16 << 20);
   CHECK(large.bytes() == 16 << 20);
-  large.learn(5, 1);
+  large.record_reply(5, 1);
   CHECK(large.bytes() == 8 << 20);
-  for (int i = 0; i < 10; ++i) large.learn(5, 1);
+  for (int i = 0; i < 10; ++i) large.record_reply(5, 1);
   CHECK(large.bytes() == 512 << 10);
-  large.learn(30 << 20, 3);
+  large.record_reply(30 << 20, 3);
   CHECK(large.bytes() == 10 << 20);
   ValueSizeEstimate usual(65'536);
-  usual.learn(5, 1);
+  usual.record_reply(5, 1);
   CHECK(usual.bytes() == 65'536);
 }
 
@@ -1019,7 +1021,8 @@ TEST_CASE("room for the old values that writes return is taken before they are u
   std::string lines;
   for (int i = 0; i < 1000; ++i) lines += write + "\r\n";
   client.send(lines);
-  CHECK(client.db.proposed.size() == Requests::Replies::kMaxReservedBytes / 65'536 / values);
+  CHECK(client.db.proposed.size() ==
+        InFlightRequests::Replies::kMaxReservedBytes / 65'536 / values);
   Outcome old{Outcome::Kind::kReply};
   for (std::size_t i = 0; i < values; ++i)
     old.reply += "$65536\r\n" + std::string(65'536, 'v') + "\r\n";
@@ -1051,7 +1054,8 @@ TEST_CASE("while memory is short, a read that waited waits on", "[connection]") 
 }
 
 TEST_CASE("while memory is short, reads of a pipeline wait", "[connection]") {
-  Client client(RoutingTable(founding_map(2)));  // so that the read does not wait for the write
+  Client client(
+      RoutingTable(initial_shard_map(2)));  // so that the read does not wait for the write
   client.db.memory.set("k", "v");
   client.host.memory_is_there = false;
   client.send("SET x 1\r\nGET k\r\n");
@@ -1103,11 +1107,11 @@ TEST_CASE("while a write waits for reads, the client is not read from", "[connec
   Client client;
   client.db.has_lease = false;
   client.send("GET a\r\nGET b\r\nSET k v\r\n");
-  CHECK_FALSE(client.connection.may_consume());
+  CHECK_FALSE(client.connection.can_process_input());
   client.db.read_next();
-  CHECK_FALSE(client.connection.may_consume());
+  CHECK_FALSE(client.connection.can_process_input());
   client.db.fail_next_read(Refusal::kTimeout);
-  CHECK(client.connection.may_consume());
+  CHECK(client.connection.can_process_input());
   client.turn();
   CHECK(client.db.proposed.size() == 1);
 }
@@ -1141,10 +1145,10 @@ TEST_CASE("administration commands are answered when the cluster has carried the
   CHECK(client.db.administered[1].request == AdminRequest{AdminAction::kPromote, NodeId{4}, false});
   client.db.finish_admin(call_reply(CallStatus::kAccepted));
   CHECK(client.got() == "+OK\r\n");
-  CHECK_FALSE(client.connection.idle());
+  CHECK_FALSE(client.connection.is_idle());
   client.db.finish_admin(call_reply(CallStatus::kRefused, "node 4 is no member"));
   CHECK(client.got() == "-ERR node 4 is no member\r\n+PONG\r\n");
-  CHECK(client.connection.idle());
+  CHECK(client.connection.is_idle());
 }
 
 TEST_CASE("an answer that comes before administer() returns keeps its place", "[connection]") {
@@ -1159,10 +1163,10 @@ TEST_CASE("an answer that comes before administer() returns keeps its place", "[
 TEST_CASE("administration continues after its client has disconnected", "[connection]") {
   Administrator client;
   client.send("SESHAT.TRANSFER-LEADER 2\r\n");
-  client.connection.disconnected();
-  CHECK_FALSE(client.connection.idle());  // so that the server keeps it
+  client.connection.on_disconnected();
+  CHECK_FALSE(client.connection.is_idle());  // so that the server keeps it
   client.db.finish_admin(call_reply(CallStatus::kAccepted));
-  CHECK(client.connection.idle());
+  CHECK(client.connection.is_idle());
   CHECK(client.got().empty());
 }
 
@@ -1173,10 +1177,10 @@ TEST_CASE("a backup ends with its connection, also if it had not begun yet", "[c
   CHECK_THAT(client.got(), StartsWith("*12\r\n$7\r\ncluster\r\n"));
   client.send("SESHAT.BACKUP BEGIN\r\n");
   CHECK(client.db.ended_backups == std::vector<std::uint64_t>{5});
-  client.connection.disconnected();
-  CHECK_FALSE(client.connection.idle());
+  client.connection.on_disconnected();
+  CHECK_FALSE(client.connection.is_idle());
   client.db.begin_next_backup(6);
-  CHECK(client.connection.idle());
+  CHECK(client.connection.is_idle());
   CHECK(client.db.ended_backups == std::vector<std::uint64_t>{5, 6});
 }
 
@@ -1185,7 +1189,7 @@ TEST_CASE("SYNC sends an RDB file between two marks, and ends the connection", "
   client.send("REPLCONF capa eof\r\nREPLCONF rdb-only 1\r\nSYNC\r\n");
   CHECK(client.got() == "+OK\r\n+OK\r\n");
   for (const std::string_view key : {"a", "b"}) {
-    backup::append_record({0, backup::Type::kString, key, "value"},
+    backup::append_record({0, backup::RecordType::kString, key, "value"},
                           client.db.backup_pieces.emplace_back());
   }
   client.db.begin_next_backup(5);
@@ -1197,7 +1201,7 @@ TEST_CASE("SYNC sends an RDB file between two marks, and ends the connection", "
   CHECK_THAT(got, ContainsSubstring(std::string("\0\1a\5value\0\1b\5value\xff", 19)));
   CHECK(got.ends_with(mark));
   CHECK(client.db.ended_backups == std::vector<std::uint64_t>{5});
-  CHECK(client.connection.closing());
+  CHECK(client.connection.is_closing());
 }
 
 TEST_CASE("a Redis server can't become a replica", "[connection]") {
@@ -1306,7 +1310,7 @@ TEST_CASE("every request gets one reply, in order, whatever Raft and the disk do
     };
     for (int step = 0; step < 200; ++step) act(random() % 8);
     for (int step = 0; step < 5000 && !client.input.empty(); ++step) act(random() % 4);
-    for (int step = 0; step < 5000 && !client.connection.idle(); ++step) act(random() % 4);
+    for (int step = 0; step < 5000 && !client.connection.is_idle(); ++step) act(random() % 4);
     const std::string got = client.got();
     std::size_t at = 0;
     for (std::uint64_t i = 0; i < sent; ++i) {  // each echo is there, after the one before it
@@ -1321,7 +1325,7 @@ TEST_CASE("a command is refused until the cluster has its first version", "[conn
   Client client;
   Session session;
   ReplyQueue<Request> replies;
-  Requests requests(client.host, session, replies);
+  InFlightRequests requests(client.host, session, replies);
   Executor executor(requests);
   const std::vector<std::string_view> args = {"INCR", "n"};
   Command newer = *kv::find(args);
@@ -1336,7 +1340,7 @@ TEST_CASE("a command is refused until the cluster has its first version", "[conn
 }
 
 TEST_CASE("the error says which node was built without Lua", "[connection]") {
-  if (tests::skips(script::kIsAvailable ? std::nullopt : std::optional("built without Lua")))
+  if (tests::skips(script::kIsLuaAvailable ? std::nullopt : std::optional("built without Lua")))
     return;
   Client client;
   client.db.has_lua = false;

@@ -32,7 +32,7 @@ class CountingOwner final : public EventLoop::Owner {
   }
   void serve_sockets() override {}
   void flush() override { ++flushes; }
-  void iteration_ended(std::uint64_t) override {}
+  void on_iteration_end(std::uint64_t) override {}
   void tick() override {
     ++ticks;
     if (on_tick) on_tick();
@@ -69,7 +69,7 @@ TEST_CASE("work of several threads is all taken, and iterations never overlap", 
         wakes ? loop.wake() : loop.run_or_wake();
       }
       if (--running == 0) owner.done = true;
-      loop.run_again();
+      loop.schedule_iteration();
     });
   }
   loop.run();
@@ -98,7 +98,7 @@ TEST_CASE("a thread that brings work runs the iteration itself while the loop wa
       ran_here = owner.worker == std::this_thread::get_id();
     }
     owner.done = true;
-    loop.run_again();
+    loop.schedule_iteration();
   });
   loop.run();
   thread.join();

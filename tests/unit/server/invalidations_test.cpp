@@ -27,7 +27,7 @@ Session session_of(std::uint64_t id) {
 struct Client {
   Client(ConnectionHost& host, std::uint64_t id)
       : connection(host, resp::Limits{}, session_of(id)) {}
-  void turn() { input.erase(0, connection.consume(input)); }
+  void turn() { input.erase(0, connection.process_input(input)); }
 
   Connection connection;
   std::string input;
@@ -35,7 +35,7 @@ struct Client {
 
 // A node with clients 1 to 4, of which 1 and 2 speak RESP3. Replies are shown with spaces for line
 // ends.
-class Node final : public ConnectionHost, private Invalidations::Host {
+class Node final : public ConnectionHost, private InvalidationSender::Host {
  public:
   Node() {
     for (std::uint64_t id = 1; id <= 4; ++id) {
@@ -55,8 +55,8 @@ class Node final : public ConnectionHost, private Invalidations::Host {
     }
   }
   void serve() {
-    (void)blocked_.serve(db, server.clock_ms);
-    invalidations_.serve(db);
+    (void)blocked_.run_wakeups_and_timeouts(db, server.clock_ms);
+    invalidations_.send_pending(db);
   }
   std::string got(std::uint64_t client) {
     std::string text;
@@ -77,10 +77,10 @@ class Node final : public ConnectionHost, private Invalidations::Host {
     return got(client);
   }
   void resume(std::uint64_t client) {
-    clients_[client - 1].connection.pause_changed();
+    clients_[client - 1].connection.on_pause_changed();
     clients_[client - 1].turn();
   }
-  void disconnect(std::uint64_t client) { clients_[client - 1].connection.disconnected(); }
+  void disconnect(std::uint64_t client) { clients_[client - 1].connection.on_disconnected(); }
 
   [[nodiscard]] ReplicatedStore& store() override { return db; }
   [[nodiscard]] ServerControl& control() override { return server; }
@@ -94,16 +94,16 @@ class Node final : public ConnectionHost, private Invalidations::Host {
  private:
   [[nodiscard]] Connection* connection_of(std::uint64_t client) override {
     Connection& connection = clients_[client - 1].connection;
-    return connection.closing() ? nullptr : &connection;
+    return connection.is_closing() ? nullptr : &connection;
   }
-  [[nodiscard]] SharedText shared(std::string text) override {
+  [[nodiscard]] SharedText make_shared_text(std::string text) override {
     return std::make_shared<const std::string>(std::move(text));
   }
 
   kv::Limits limits_;
   BlockedClients blocked_;
   std::deque<Client> clients_;
-  Invalidations invalidations_{server.tracked_keys, *this};
+  InvalidationSender invalidations_{server.tracked_keys, *this};
 };
 
 // What a client gets in RESP3 when this key has changed.
@@ -131,12 +131,12 @@ TEST_CASE("a client is told once that a key it has read has changed", "[tracking
 
 TEST_CASE("CLIENT TRACKING waits for entries whose changes go unreported", "[tracking]") {
   Node node;
-  node.db.machine.changes().begin_batch();
+  node.db.machine.change_reports().begin_batch();
   node.send(1, "CLIENT TRACKING ON");
   node.send(1, "GET k");
   CHECK(node.got(1).empty());
   CHECK(node.server.tracked_keys.awaits_key_change_reports);
-  node.db.machine.changes().publish(Index{1});
+  node.db.machine.change_reports().publish_batch_report(Index{1});
   node.resume(1);
   CHECK(node.got(1) == "+OK _");
 }
@@ -204,9 +204,9 @@ TEST_CASE("a client must not cache the reply to a read that could wait", "[track
 TEST_CASE("changes are reported only while a client tracks keys", "[tracking]") {
   Node node;
   const auto is_reported = [&] {
-    node.db.machine.changes().begin_batch();
-    const bool listens = node.db.machine.changes().is_listening();
-    node.db.machine.changes().publish(Index{1});
+    node.db.machine.change_reports().begin_batch();
+    const bool listens = node.db.machine.change_reports().is_reporting_batch();
+    node.db.machine.change_reports().publish_batch_report(Index{1});
     return listens;
   };
   CHECK_FALSE(is_reported());
@@ -228,11 +228,11 @@ TEST_CASE("scripts count as reads of the keys that they read", "[tracking]") {
 
 TEST_CASE("a key that has changed while its script ran must not be cached", "[tracking]") {
   TrackedKeys tracked;
-  const std::uint64_t before = tracked.reports();
+  const std::uint64_t before = tracked.change_clock();
   ChangedKeys changed;
   changed.add("changed", Index{1});
-  tracked.forget(changed, [](const auto&, const auto&) {});
-  tracked.remember_script_reads(1, std::vector<std::string>{"changed", "same"}, before);
+  tracked.invalidate_keys(changed, [](const auto&, const auto&) {});
+  tracked.track_script_reads(1, std::vector<std::string>{"changed", "same"}, before);
   CHECK(tracked.key_count() == 1);
   CHECK(tracked.uncacheable_keys.at(0).second == "changed");
 }
@@ -247,7 +247,7 @@ TEST_CASE("FLUSHALL, SWAPDB and a snapshot make clients forget everything", "[tr
   SECTION("SWAPDB") { (void)node.ask(3, "SWAPDB 0 1"); }
   SECTION("a snapshot") {
     REQUIRE(node.db.machine.restore(node.db.map));
-    node.db.machine.committed();
+    node.db.machine.on_batch_visible();
     node.serve();
   }
   CHECK(node.got(1) == ">2 $10 invalidate _");

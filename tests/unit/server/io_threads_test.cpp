@@ -29,7 +29,7 @@ using seshat::IoThread;
 using seshat::Mailbox;
 using seshat::SocketEvent;
 using Tcp = asio::ip::tcp;
-using What = seshat::SocketEvent::What;
+using What = seshat::SocketEvent::Kind;
 using ClientPtr = std::shared_ptr<ClientSocket>;
 
 // More than the kernel buffers for a client that does not read.
@@ -60,7 +60,7 @@ class Caller {
     return std::make_shared<ClientSocket>(std::move(accepted));
   }
   void read(const ClientPtr& client, std::size_t which = 0) {
-    seshat::make_room(*client);
+    seshat::reserve_input_space(*client);
     loop(which).read(client);
   }
   void write(const ClientPtr& client, std::string bytes, std::size_t which = 0) {
@@ -74,7 +74,7 @@ class Caller {
       REQUIRE(wake_.wait_for(lock, std::chrono::seconds(20), [this] { return woken_; }));
       woken_ = false;
       lock.unlock();
-      events_.take(taken_);
+      events_.take_all(taken_);
       next_ = 0;
     }
     return std::move(taken_.at(next_++));
@@ -82,7 +82,7 @@ class Caller {
   // The events that have arrived, without waiting.
   [[nodiscard]] std::vector<SocketEvent> events() {
     std::vector<SocketEvent> events;
-    events_.take(events);
+    events_.take_all(events);
     return events;
   }
 
@@ -108,7 +108,7 @@ class Caller {
 std::string consumed(const SocketEvent& event) {
   ClientSocket& client = *event.client;
   client.input_end += event.size_bytes;
-  std::string bytes(client.unconsumed());
+  std::string bytes(client.unconsumed_input());
   client.input_begin = client.input_end;
   return bytes;
 }
@@ -129,12 +129,12 @@ TEST_CASE("bytes travel from the client to the event loop and back", "[io_thread
   caller.loop().submit_tasks();
   asio::write(peer, asio::buffer(std::string_view("ping")));
   const SocketEvent read = caller.next_event();
-  CHECK(read.what == What::kRead);
+  CHECK(read.kind == What::kRead);
   CHECK(consumed(read) == "ping");
   caller.write(client, "pong");
   caller.loop().submit_tasks();
   const SocketEvent written = caller.next_event();
-  CHECK(written.what == What::kWritten);
+  CHECK(written.kind == What::kWritten);
   CHECK_FALSE(written.error);
   CHECK(received(peer, 4) == "pong");
 }
@@ -148,7 +148,7 @@ TEST_CASE("tasks start with submit_tasks(), and in their order", "[io_threads]")
   caller.read(client);
   CHECK(peer.available() == 0);
   caller.loop().submit_tasks();
-  CHECK(caller.next_event().what == What::kWritten);
+  CHECK(caller.next_event().kind == What::kWritten);
   CHECK(consumed(caller.next_event()) == "request");
   CHECK(received(peer, 5) == "reply");
 }
@@ -168,7 +168,7 @@ TEST_CASE("a write to a client that does not read waits, while others are served
   CHECK(received(silent, kMuch) == std::string(kMuch, 'x'));
   const SocketEvent written = caller.next_event();
   CHECK(written.client == slow);
-  CHECK(written.what == What::kWritten);
+  CHECK(written.kind == What::kWritten);
   CHECK_FALSE(written.error);
 }
 
@@ -184,12 +184,12 @@ TEST_CASE("closing a client ends its read and its write, and the thread releases
   std::map<What, bool> failed;
   for (int i = 0; i < 3; ++i) {
     const SocketEvent event = caller.next_event();
-    failed[event.what] = static_cast<bool>(event.error);
+    failed[event.kind] = static_cast<bool>(event.error);
   }
   CHECK(failed ==
         std::map<What, bool>{{What::kRead, true}, {What::kWritten, true}, {What::kClosed, false}});
   CHECK(client.use_count() == 1);
-  CHECK(caller.loop().clients() == 0);
+  CHECK(caller.loop().client_count() == 0);
 }
 
 TEST_CASE(
@@ -271,7 +271,7 @@ TEST_CASE("over three threads, every client gets its own bytes back in order", "
   for (std::size_t open = kClients; open > 0;) {  // echoes, one chunk of each client at a time
     const SocketEvent event = caller.next_event();
     const std::size_t loop = loop_of.at(event.client);
-    if (event.what == What::kWritten) {
+    if (event.kind == What::kWritten) {
       caller.read(event.client, loop);
     } else if (event.error) {
       --open;
@@ -291,13 +291,13 @@ TEST_CASE("the memory of a large request is freed once it is consumed", "[io_thr
   ClientSocket& client = *accepted;
   std::size_t taken = 0;
   while (taken < kMuch) {  // one request that is not complete
-    seshat::make_room(client);
+    seshat::reserve_input_space(client);
     taken += client.input.size() - client.input_end;
     client.input_end = client.input.size();
   }
   CHECK(client.input.size() >= kMuch);
   client.input_begin = client.input_end;
-  seshat::make_room(client);
+  seshat::reserve_input_space(client);
   CHECK(client.input.size() < kMuch / 100);
   CHECK(client.input_end < client.input.size());
 }
@@ -325,10 +325,10 @@ TEST_CASE("after finish(), a client has received everything and may still send",
   Tcp::socket peer(caller.io);
   const ClientPtr client = caller.accept(peer);
   caller.write(client, "last words");
-  caller.loop().finish(client);
+  caller.loop().half_close(client);
   caller.read(client);
   caller.loop().submit_tasks();
-  CHECK(caller.next_event().what == What::kWritten);
+  CHECK(caller.next_event().kind == What::kWritten);
   asio::write(peer, asio::buffer(std::string_view("more")));
   CHECK(consumed(caller.next_event()) == "more");
   CHECK(received(peer, 10) == "last words");
@@ -343,13 +343,13 @@ TEST_CASE("an idle client has a small buffer, one that sends much gets a larger 
   Caller caller;
   Tcp::socket peer(caller.io);
   const ClientPtr client = caller.accept(peer);
-  seshat::make_room(*client);
+  seshat::reserve_input_space(*client);
   CHECK(client->input.size() <= 1024);
   client->input_begin = client->input_end = client->input.size() / 2;
-  seshat::make_room(*client);
+  seshat::reserve_input_space(*client);
   CHECK(client->input.size() <= 1024);
   client->input_begin = client->input_end = client->input.size();
-  seshat::make_room(*client);
+  seshat::reserve_input_space(*client);
   CHECK(client->input.size() >= 16'384);
 }
 
@@ -360,7 +360,7 @@ TEST_CASE("the memory of a large reply is freed once it is sent", "[io_threads]"
   caller.write(client, std::string(kMuch, 'x'));
   caller.loop().submit_tasks();
   CHECK(received(peer, kMuch) == std::string(kMuch, 'x'));
-  CHECK(caller.next_event().what == What::kWritten);
+  CHECK(caller.next_event().kind == What::kWritten);
   CHECK(client->send_buffer.capacity() < kMuch / 100);
 }
 

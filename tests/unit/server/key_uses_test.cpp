@@ -30,8 +30,8 @@ class Node {
   // Returns the reply, with spaces for line ends.
   std::string ask(std::string_view line) {
     input_ += std::string(line) + "\r\n";
-    input_.erase(0, client_.consume(input_));
-    while (host_.db.commit() != 0) input_.erase(0, client_.consume(input_));
+    input_.erase(0, client_.process_input(input_));
+    while (host_.db.commit() != 0) input_.erase(0, client_.process_input(input_));
     std::string bytes;
     client_.take_output(bytes);
     std::string text;
@@ -41,7 +41,9 @@ class Node {
     if (!text.empty()) text.pop_back();
     return text;
   }
-  void set_seconds(std::uint64_t now) { host_.db.machine.uses().set_now(now * 1000); }
+  void set_seconds(std::uint64_t now) {
+    host_.db.machine.key_access_times().set_current_time(now * 1000);
+  }
 
  private:
   Host host_;
@@ -52,20 +54,20 @@ class Node {
 }  // namespace
 
 TEST_CASE("a key is idle since its last use, or since the first question", "[key_uses]") {
-  KeyUses uses;
-  uses.set_now(100'000);
+  KeyAccessTimes uses;
+  uses.set_current_time(100'000);
   CHECK_FALSE(uses.is_recording());
-  CHECK(uses.idle_s(0, "a") == 0);
+  CHECK(uses.idle_seconds(0, "a") == 0);
   CHECK(uses.is_recording());
-  uses.set_now(112'999);
-  CHECK(uses.idle_s(0, "a") == 10);
+  uses.set_current_time(112'999);
+  CHECK(uses.idle_seconds(0, "a") == 10);
   uses.record_access(0, "a");
-  CHECK(uses.idle_s(0, "a") == 0);
-  uses.set_now(114'000);  // perhaps only a moment later
-  CHECK(uses.idle_s(0, "a") == 0);
-  uses.set_now(116'000);
-  CHECK(uses.idle_s(0, "a") == 2);
-  CHECK(uses.idle_s(1, "a") == 14);  // of another database
+  CHECK(uses.idle_seconds(0, "a") == 0);
+  uses.set_current_time(114'000);  // perhaps only a moment later
+  CHECK(uses.idle_seconds(0, "a") == 0);
+  uses.set_current_time(116'000);
+  CHECK(uses.idle_seconds(0, "a") == 2);
+  CHECK(uses.idle_seconds(1, "a") == 14);  // of another database
 }
 
 TEST_CASE("OBJECT IDLETIME counts from the last read or write of a key", "[key_uses][commands]") {

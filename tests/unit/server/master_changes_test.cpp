@@ -24,7 +24,8 @@ ClusterNode node(std::uint64_t id, std::uint16_t tls_port) {
   return node;
 }
 
-SwitchMasterAnnouncer::Texts lead(SwitchMasterAnnouncer& changes, const ClusterNode& leader) {
+SwitchMasterAnnouncer::Announcements lead(SwitchMasterAnnouncer& changes,
+                                          const ClusterNode& leader) {
   return changes.record_new_leader(RoutingTable(), kFirstDataGroup, leader);
 }
 
@@ -32,11 +33,12 @@ SwitchMasterAnnouncer::Texts lead(SwitchMasterAnnouncer& changes, const ClusterN
 
 TEST_CASE("each known name gets a message with the old and the new address", "[sentinel]") {
   SwitchMasterAnnouncer changes;
-  for (const std::string_view name : split("mymaster, orders,", ", ")) changes.add_name(name);
-  changes.add_name("orders");
+  for (const std::string_view name : split("mymaster, orders,", ", "))
+    changes.add_master_name(name);
+  changes.add_master_name("orders");
   CHECK(lead(changes, node(1, 0)).plain.empty());  // the first leader replaces none
-  CHECK(changes.leader(kFirstDataGroup) == NodeId{1});
-  const SwitchMasterAnnouncer::Texts texts = lead(changes, node(2, 6390));
+  CHECK(changes.last_known_leader(kFirstDataGroup) == NodeId{1});
+  const SwitchMasterAnnouncer::Announcements texts = lead(changes, node(2, 6390));
   CHECK(texts.plain ==
         Texts{"mymaster 10.0.0.1 6379 10.0.0.2 6379", "orders 10.0.0.1 6379 10.0.0.2 6379"});
   CHECK(texts.tls ==
@@ -45,14 +47,14 @@ TEST_CASE("each known name gets a message with the old and the new address", "[s
 
 TEST_CASE("clients can't make a node remember any number of names", "[sentinel]") {
   SwitchMasterAnnouncer changes;
-  changes.add_name(std::string(SwitchMasterAnnouncer::kMaxNameSizeBytes + 1, 'n'));
+  changes.add_master_name(std::string(SwitchMasterAnnouncer::kMaxNameSizeBytes + 1, 'n'));
   (void)lead(changes, node(1, 0));
   CHECK(lead(changes, node(2, 0)).plain.empty());
-  for (std::size_t i = 0; i < 2 * SwitchMasterAnnouncer::kMaxNames; ++i) {
-    changes.add_name(std::to_string(i));
+  for (std::size_t i = 0; i < 2 * SwitchMasterAnnouncer::kMaxMasterNames; ++i) {
+    changes.add_master_name(std::to_string(i));
   }
   (void)lead(changes, node(1, 0));
-  CHECK(lead(changes, node(2, 0)).plain.size() == SwitchMasterAnnouncer::kMaxNames);
+  CHECK(lead(changes, node(2, 0)).plain.size() == SwitchMasterAnnouncer::kMaxMasterNames);
 }
 
 }  // namespace seshat::master_changes_test

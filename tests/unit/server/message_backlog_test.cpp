@@ -23,7 +23,7 @@ struct Server {
   }
   [[nodiscard]] int finish() {
     int turns = 0;
-    for (; backlog.is_busy(); ++turns) backlog.next_iteration();
+    for (; backlog.is_busy(); ++turns) backlog.begin_iteration();
     return turns;
   }
 
@@ -42,7 +42,7 @@ struct Server {
 
 TEST_CASE("a message is sent at once while patterns take little time", "[pubsub]") {
   Server server(2);
-  CHECK(server.backlog.count({"news", "one"}) == 1);
+  CHECK(server.backlog.count_receivers({"news", "one"}) == 1);
   CHECK(server.backlog.deliver({server.slow_channel, "two"}) == 2);
   CHECK(server.sent == Texts{"two", "two"});
   CHECK_FALSE(server.backlog.is_busy());

@@ -14,7 +14,7 @@ using Words = std::vector<std::string_view>;
 
 std::string line_of(const Words& words) {
   Monitor monitor;
-  monitor.show(1'700'000'000'000'456, "10.0.0.9:50000", words);
+  monitor.record_request(1'700'000'000'000'456, "10.0.0.9:50000", words);
   return monitor.take_lines();
 }
 
@@ -47,7 +47,7 @@ TEST_CASE("the lines are bounded, and the requests that are left out are counted
   const std::size_t line_size = line_of(words).size();
   const std::size_t shown = (Monitor::kMaxBufferedLineBytes + line_size - 1) / line_size;
   for (std::size_t i = 0; i < shown + 7; ++i) {
-    monitor.show(1'700'000'000'000'456, "10.0.0.9:50000", words);
+    monitor.record_request(1'700'000'000'000'456, "10.0.0.9:50000", words);
   }
   const std::string lines = monitor.take_lines();
   CHECK(lines.size() < Monitor::kMaxBufferedLineBytes + 2 * line_size);

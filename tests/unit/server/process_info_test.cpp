@@ -10,13 +10,13 @@ namespace seshat::process_info_test {
 namespace process_info = seshat::process_info;
 
 TEST_CASE("sizes for people are those of Redis", "[info]") {
-  CHECK(process_info::human_size(0) == "0B");
-  CHECK(process_info::human_size(1023) == "1023B");
-  CHECK(process_info::human_size(1024) == "1.00K");
-  CHECK(process_info::human_size(1'543'096) == "1.47M");
-  CHECK(process_info::human_size(25'276'514'304) == "23.54G");
-  CHECK(process_info::human_size(std::uint64_t{3} << 50) == "3.00P");
-  CHECK(process_info::human_size(std::uint64_t{1} << 63) == "8192.00P");
+  CHECK(process_info::format_human_size(0) == "0B");
+  CHECK(process_info::format_human_size(1023) == "1023B");
+  CHECK(process_info::format_human_size(1024) == "1.00K");
+  CHECK(process_info::format_human_size(1'543'096) == "1.47M");
+  CHECK(process_info::format_human_size(25'276'514'304) == "23.54G");
+  CHECK(process_info::format_human_size(std::uint64_t{3} << 50) == "3.00P");
+  CHECK(process_info::format_human_size(std::uint64_t{1} << 63) == "8192.00P");
 }
 
 TEST_CASE("kilobytes have two decimal places", "[info]") {
@@ -26,7 +26,7 @@ TEST_CASE("kilobytes have two decimal places", "[info]") {
 }
 
 TEST_CASE("a rate covers the last one or two seconds, and is 0 without samples", "[info]") {
-  process_info::Rate rate;
+  process_info::RateMeter rate;
   CHECK(rate.per_sec(5, 7) == 0);
   rate.sample(1000, 0);
   CHECK(rate.per_sec(1000, 50) == 0);
@@ -43,24 +43,24 @@ TEST_CASE("used memory is part of the resident memory, and never above the peak"
   CHECK(now.used_bytes > 0);
   CHECK(now.used_bytes <= now.resident_bytes);
   std::string text;
-  process_info::append_memory(text, {.peak_bytes = std::uint64_t{1} << 50});
+  process_info::append_memory_section(text, {.peak_bytes = std::uint64_t{1} << 50});
   CHECK_THAT(text, ContainsSubstring("used_memory_peak:1125899906842624\r\n") &&
                        ContainsSubstring("used_memory_peak_human:1.00P\r\n"));
   text.clear();
-  process_info::append_memory(text, {});
+  process_info::append_memory_section(text, {});
   CHECK_THAT(text, !ContainsSubstring("used_memory_peak:0\r\n"));
 }
 
 TEST_CASE("memory whose use is not known counts as fragmentation", "[info]") {
   std::string text;
-  process_info::append_memory(text, {.data_bytes = std::uint64_t{1} << 50});
+  process_info::append_memory_section(text, {.data_bytes = std::uint64_t{1} << 50});
   CHECK_THAT(text, ContainsSubstring("mem_fragmentation_ratio:1.00\r\n") &&
                        ContainsSubstring("mem_fragmentation_bytes:0\r\n") &&
                        ContainsSubstring("used_memory_overhead:0\r\n"));
   text.clear();
   const std::uint64_t half_bytes = seshat::process_memory().used_bytes / 2;
-  process_info::append_memory(text,
-                              {.startup_bytes = half_bytes / 2, .clients_bytes = half_bytes / 2});
+  process_info::append_memory_section(
+      text, {.startup_bytes = half_bytes / 2, .clients_bytes = half_bytes / 2});
   const std::string field = "mem_fragmentation_ratio:";
   const double ratio = std::stod(text.substr(text.find(field) + field.size()));
   CHECK((ratio > 1.9 && ratio < 2.5));
@@ -68,7 +68,7 @@ TEST_CASE("memory whose use is not known counts as fragmentation", "[info]") {
 
 TEST_CASE("CPU time has seconds with six decimal places", "[info]") {
   std::string text;
-  process_info::append_cpu(text);
+  process_info::append_cpu_section(text);
   CHECK_THAT(text, StartsWith("used_cpu_sys:"));
   for (std::size_t at = text.find('.'); at != std::string::npos; at = text.find('.', at + 1)) {
     CHECK(text.find("\r\n", at) == at + 7);

@@ -55,7 +55,7 @@ class Node final : public ConnectionHost {
     server.subscriptions.match(message, [&](const auto* pattern, const auto& ids) {
       for (const std::uint64_t id : ids) {
         Connection& connection = client(id).connection();
-        connection.send_message(std::make_shared<const std::string>(
+        connection.send_push_message(std::make_shared<const std::string>(
             encode_message(message, pattern, connection.session().protocol)));
         ++receivers;
       }
@@ -87,7 +87,7 @@ Client::Client(Node& node, std::uint64_t id) : connection_(node, resp::Limits{},
 std::string Client::receive() {
   std::size_t used = 0;
   do {
-    used = connection_.consume(input_);
+    used = connection_.process_input(input_);
     input_.erase(0, used);
   } while (used > 0 && !input_.empty());
   std::string received;
@@ -202,7 +202,7 @@ TEST_CASE("a subscription waits until other nodes send their messages", "[pubsub
   CHECK(client.connection().is_paused());
   CHECK(node.server.subscriptions.empty());
   node.server.hears_others = true;
-  client.connection().pause_changed();
+  client.connection().on_pause_changed();
   CHECK_THAT(client.receive(), StartsWith("*3\r\n$9\r\nsubscribe\r\n"));
 }
 
@@ -238,7 +238,7 @@ TEST_CASE("a message is sent although the client of its transaction has gone", "
   Node node;
   Client& client = node.client(1);
   (void)client.send("MULTI\r\nSET k v\r\nPUBLISH a hi\r\nEXEC\r\n");
-  client.connection().disconnected();
+  client.connection().on_disconnected();
   node.db.apply_next({Outcome::Kind::kReply, 0, ""});
   CHECK(node.server.published == std::vector<std::string>{"a: hi"});
 }
@@ -264,7 +264,7 @@ TEST_CASE("a transaction that subscribes waits until the other nodes send their 
   node.server.hears_others = false;
   CHECK(client.send("EXEC\r\n").empty());
   node.server.hears_others = true;
-  client.connection().pause_changed();
+  client.connection().on_pause_changed();
   CHECK(client.receive().starts_with("*1\r\n"));
 }
 
@@ -290,7 +290,7 @@ TEST_CASE("for clients that can't be redirected, PUBSUB counts the subscribers o
   Node other;
   node.db.forwards_what_is_not_redirected = true;
   node.server.answer = [&](const std::string& question) {
-    return pubsub_commands::answer(other.server.subscriptions, question);
+    return pubsub_commands::handle_subscriber_count_rpc(other.server.subscriptions, question);
   };
   (void)node.client(1).send("SUBSCRIBE a b\r\nPSUBSCRIBE p*\r\n");
   (void)other.client(1).send("SUBSCRIBE a c\r\nPSUBSCRIBE p* q*\r\nSSUBSCRIBE s\r\n");
@@ -335,7 +335,7 @@ TEST_CASE("QUIT and a closed connection end all subscriptions", "[pubsub]") {
   (void)node.client(1).send("SUBSCRIBE a\r\n");
   (void)node.client(2).send("PSUBSCRIBE a\r\n");
   CHECK(node.client(1).send("QUIT\r\n") == "+OK\r\n");
-  node.client(2).connection().disconnected();
+  node.client(2).connection().on_disconnected();
   CHECK(node.server.subscriptions.empty());
 }
 

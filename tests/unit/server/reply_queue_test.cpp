@@ -25,7 +25,8 @@ QueuedReply& add(Queue& queue, const std::string& text) {
 // Everything that can be sent, with a bar after each block.
 std::string sent(Queue& queue) {
   std::string all;
-  for (std::string block; !queue.output().empty(); all += block + "|") queue.take_output(block);
+  for (std::string block; !queue.peek_output().empty(); all += block + "|")
+    queue.take_output(block);
   return all;
 }
 
@@ -44,7 +45,7 @@ TEST_CASE("messages follow the confirmation of their subscription", "[replies]")
   Queue queue;
   QueuedReply& slow = add(queue, "slow ");
   QueuedReply& confirmation = add(queue, "subscribed ");
-  queue.order_before_messages(confirmation);
+  queue.set_message_barrier(confirmation);
   queue.complete(confirmation);
   QueuedReply& later = add(queue, "later ");
   queue.add_message(text_of("one "));
@@ -57,18 +58,18 @@ TEST_CASE("messages follow the confirmation of their subscription", "[replies]")
   CHECK(sent(queue) == "three |");
   queue.complete(later);
   CHECK(sent(queue) == "later |");
-  CHECK(queue.shared_bytes() == 0);
+  CHECK(queue.shared_message_bytes() == 0);
 }
 
 TEST_CASE("short messages are sent together, and long ones without a copy", "[replies]") {
   Queue queue;
-  queue.direct_output() = "reply ";
+  queue.output_buffer() = "reply ";
   queue.add_message(text_of("short "));
   const SharedText large = text_of(std::string(Queue::kMaxCopiedBytes + 1, 'x'));
   queue.add_message(large);
   queue.add_message(text_of("a "));
   queue.add_message(text_of("b "));
-  queue.direct_output() += "c ";
+  queue.output_buffer() += "c ";
   CHECK(queue.take_shared_output() == nullptr);
   std::string block;
   queue.take_output(block);
@@ -76,8 +77,8 @@ TEST_CASE("short messages are sent together, and long ones without a copy", "[re
   CHECK(queue.take_shared_output() == large);
   queue.take_output(block);
   CHECK(block == "a b c ");
-  CHECK(queue.output().empty());
-  CHECK(queue.output_bytes() == queue.direct_output().capacity());
+  CHECK(queue.peek_output().empty());
+  CHECK(queue.output_bytes() == queue.output_buffer().capacity());
 }
 
 TEST_CASE("messages for a slow client cost it no memory but a reference", "[replies]") {
@@ -87,9 +88,9 @@ TEST_CASE("messages for a slow client cost it no memory but a reference", "[repl
   for (std::size_t i = 0; i < kMessages; ++i) queue.add_message(message);
   CHECK(queue.output_bytes() >= kMessages * message->size());
   CHECK(queue.memory_bytes() < kMessages * message->size() / 5);
-  CHECK(queue.output_bytes() - queue.shared_bytes() < 3 * Queue::kMaxCopiedBytes);
+  CHECK(queue.output_bytes() - queue.shared_message_bytes() < 3 * Queue::kMaxCopiedBytes);
   std::size_t sent_bytes = 0;
-  for (std::string block; !queue.output().empty(); sent_bytes += block.size()) {
+  for (std::string block; !queue.peek_output().empty(); sent_bytes += block.size()) {
     queue.take_output(block);
     CHECK(block.size() <= Queue::kMaxCopiedBytes);
   }
@@ -102,15 +103,15 @@ TEST_CASE("a client that has gone holds no messages", "[replies]") {
   const SharedText message = text_of(std::string(Queue::kMaxCopiedBytes + 1, 'x'));
   queue.add_message(message);
   QueuedReply& confirmation = add(queue, "subscribed ");
-  queue.order_before_messages(confirmation);
+  queue.set_message_barrier(confirmation);
   queue.add_message(message);
-  queue.discard();
+  queue.discard_output();
   queue.add_message(message);
   CHECK(message.use_count() == 1);
   queue.complete(confirmation);
   CHECK(queue.empty());
   CHECK(sent(queue).empty());
-  CHECK(queue.shared_bytes() == 0);
+  CHECK(queue.shared_message_bytes() == 0);
 }
 
 }  // namespace seshat::reply_queue_test

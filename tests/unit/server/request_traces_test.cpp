@@ -22,18 +22,19 @@ struct VirtualTime {
 };
 
 struct Node {
-  Node() { traces.start(recorder); }
+  Node() { traces.set_recorder(recorder); }
   // A request that writes nothing. Returns whether it was traced.
   bool run(std::uint64_t took_us, std::uint64_t asked_id = 0) {
     const std::size_t before = traces.recent().size();
     const TraceHandle traced =
-        traces.is_on() || asked_id != 0 ? traces.begin(asked_id) : TraceHandle{};
+        traces.is_enabled() || asked_id != 0 ? traces.maybe_begin_trace(asked_id) : TraceHandle{};
     const std::uint64_t began_us = time.us;
     time.us += took_us;
     if (traced) {
-      traces.end(traced, {.command = "get", .began_us = began_us, .ended_us = time.us}, time.us);
+      traces.end_trace(traced, {.command = "get", .began_us = began_us, .ended_us = time.us},
+                       time.us);
     }
-    traces.complete(time.us);
+    traces.finish_pending_traces(time.us);
     return traces.recent().size() != before;
   }
 
@@ -51,17 +52,17 @@ std::vector<TraceStep> steps_of_write() {
   times.committed_us = 5700;
   times.applied_us = 5900;
   times.peers = {{NodeId{2}, 5100, 5700, {500, 400}}, {NodeId{3}, 5105}};
-  return steps_of({.command = "set",
-                   .began_us = 5000,
-                   .ended_us = 6000,
-                   .group = GroupId{1},
-                   .index = Index{9}},
-                  NodeId{1}, {times});
+  return build_trace_steps({.command = "set",
+                            .began_us = 5000,
+                            .ended_us = 6000,
+                            .group = GroupId{1},
+                            .index = Index{9}},
+                           NodeId{1}, {times});
 }
 
 // A request on node 1 that took from 5000 to 6000 us.
 std::vector<TraceStep> steps_of_request(std::string_view command, std::vector<RequestStep> steps) {
-  return steps_of(
+  return build_trace_steps(
       {.command = command, .began_us = 5000, .ended_us = 6000, .is_read = command == "get"},
       NodeId{1}, {{}, std::move(steps)});
 }
@@ -99,7 +100,7 @@ TEST_CASE("the steps of a read: whom it asked, what it waited for, and where it 
   using Kind = RequestEvent::Kind;
   CHECK(lines_of(steps_of_request("get", {})) ==
         std::vector<std::string>{"get 1 0+1000", "  read from memory 1 0+1000"});
-  RequestStep majority{Kind::kAskMajority, 5010, GroupId{1}, 7};
+  RequestStep majority{Kind::kConfirmLeadership, 5010, GroupId{1}, 7};
   majority.peers = {{NodeId{2}, 5020, 5400}, {NodeId{3}, 5020}};
   CHECK(lines_of(steps_of_request("get", {majority,
                                           {Kind::kCatchUp, 5410},
@@ -144,7 +145,7 @@ TEST_CASE("times that are missing or contradict each other do not break the sum"
   times.committed_us = 500;  // after the end
   times.peers = {{NodeId{2}, 120, 130, {4'000'000, 4'000'000}}};
   const std::vector<TraceStep> steps =
-      steps_of({.command = "set", .began_us = 100, .ended_us = 200}, NodeId{1}, {times});
+      build_trace_steps({.command = "set", .began_us = 100, .ended_us = 200}, NodeId{1}, {times});
   std::uint64_t sum_us = 0;
   for (const TraceStep& step : steps) sum_us += step.depth == 1 ? step.took_us : 0;
   CHECK(sum_us == 100);
@@ -153,18 +154,18 @@ TEST_CASE("times that are missing or contradict each other do not break the sum"
 
 TEST_CASE("nothing is traced by default, one in N or slow requests if set", "[traces]") {
   Node node;
-  CHECK_FALSE(node.traces.is_on());
-  node.traces.set(3, 0);
-  CHECK(node.traces.is_on());
+  CHECK_FALSE(node.traces.is_enabled());
+  node.traces.set_sampling(3, 0);
+  CHECK(node.traces.is_enabled());
   std::vector<bool> traced;
   for (int i = 0; i < 6; ++i) traced.push_back(node.run(10));
   CHECK(traced == std::vector<bool>{false, false, true, false, false, true});
-  node.traces.set(0, 5);
+  node.traces.set_sampling(0, 5);
   CHECK(node.recorder.is_listening);
   CHECK_FALSE(node.run(4'999));
   CHECK(node.run(5'000));
-  node.traces.set(0, 0);
-  CHECK_FALSE(node.traces.is_on());
+  node.traces.set_sampling(0, 0);
+  CHECK_FALSE(node.traces.is_enabled());
   CHECK_FALSE(node.recorder.is_listening);
 }
 
@@ -173,55 +174,56 @@ TEST_CASE("a client that asks gets a trace, with the id that it was given", "[tr
   const std::uint64_t id = node.traces.new_id();
   CHECK(node.run(10, id));
   CHECK(node.traces.recent().front().id == id);
-  CHECK_FALSE(node.traces.is_on());
+  CHECK_FALSE(node.traces.is_enabled());
   CHECK_FALSE(node.recorder.is_listening);
 }
 
 TEST_CASE("a peer that does not answer delays the trace of a write, but not forever", "[traces]") {
   Node node;
-  node.traces.set(1, 0);
-  const TraceHandle traced = node.traces.begin(0);
+  node.traces.set_sampling(1, 0);
+  const TraceHandle traced = node.traces.maybe_begin_trace(0);
   raft::AppendEntries append;
   append.entries.emplace_back().index = Index{9};
   raft::Message message{NodeId{1}, NodeId{2}, Term{1}, append};
   node.recorder.on_sending(GroupId{1}, message);
-  node.traces.end(traced,
-                  {.command = "set",
-                   .began_us = node.time.us,
-                   .ended_us = node.time.us,
-                   .group = GroupId{1},
-                   .index = Index{9}},
-                  node.time.us);
-  node.traces.complete(node.time.us);
-  node.traces.complete(node.time.us + RequestTraces::kPeerTimeoutUs - 1);
+  node.traces.end_trace(traced,
+                        {.command = "set",
+                         .began_us = node.time.us,
+                         .ended_us = node.time.us,
+                         .group = GroupId{1},
+                         .index = Index{9}},
+                        node.time.us);
+  node.traces.finish_pending_traces(node.time.us);
+  node.traces.finish_pending_traces(node.time.us + RequestTraces::kPeerTimeoutUs - 1);
   CHECK(node.traces.has_pending());
-  node.traces.complete(node.time.us + RequestTraces::kPeerTimeoutUs);
+  node.traces.finish_pending_traces(node.time.us + RequestTraces::kPeerTimeoutUs);
   CHECK_FALSE(node.traces.has_pending());
   CHECK(node.traces.recent().size() == 1);
 }
 
 TEST_CASE("the number of samples in a second is bounded", "[traces]") {
   Node node;
-  node.traces.set(1, 0);
+  node.traces.set_sampling(1, 0);
   std::uint64_t traced = 0;
   for (std::uint64_t i = 0; i < 2 * RequestTraces::kMaxTracesPerSecond; ++i) {
-    const TraceHandle wanted = node.traces.begin(0);
-    node.traces.end(wanted, {.command = "get", .began_us = node.time.us, .ended_us = node.time.us},
-                    node.time.us);
+    const TraceHandle wanted = node.traces.maybe_begin_trace(0);
+    node.traces.end_trace(wanted,
+                          {.command = "get", .began_us = node.time.us, .ended_us = node.time.us},
+                          node.time.us);
   }
   node.traces.on_complete = [&](const RequestTrace&) { ++traced; };
-  node.traces.complete(node.time.us);
+  node.traces.finish_pending_traces(node.time.us);
   CHECK(traced == RequestTraces::kMaxTracesPerSecond);
   CHECK(node.traces.recent().size() <= RequestTraces::kMaxRecentTraces);
 }
 
 TEST_CASE("OTLP: one resource for each node, and spans that name their parents", "[traces]") {
-  RequestTrace trace{.id = 5, .at_us = 1'000'000, .command = "set", .group = GroupId{1}};
+  RequestTrace trace{.id = 5, .started_at_us = 1'000'000, .command = "set", .group = GroupId{1}};
   trace.index = Index{9};
   trace.steps = {{"set", NodeId{1}, 0, 0, 50},
                  {"to node 2", NodeId{1}, 1, 10, 30},
                  {"write and fsync", NodeId{2}, 2, 20, 10}};
-  const std::string json = otlp_json(std::vector{trace}, 0xAB);
+  const std::string json = encode_otlp_json(std::vector{trace}, 0xAB);
   const std::string id = R"("traceId":"00000000000000ab0000000000000005",)";
   CHECK_THAT(json, StartsWith(R"({"resourceSpans":[{"resource":{"attributes":[)"
                               R"({"key":"service.name","value":{"stringValue":"seshat"}},)"

@@ -63,7 +63,7 @@ TEST_CASE("a second subscription to the same name changes nothing", "[pubsub]") 
   Subscriber one;
   CHECK(subscriptions.add(1, one, Kind::kChannel, "news"));
   CHECK_FALSE(subscriptions.add(1, one, Kind::kChannel, "news"));
-  CHECK(one.count(Kind::kChannel) == 1);
+  CHECK(one.subscription_count(Kind::kChannel) == 1);
   CHECK(receivers(subscriptions, "news").size() == 1);
   CHECK(subscriptions.remove(1, one, Kind::kChannel, "news"));
   CHECK_FALSE(subscriptions.remove(1, one, Kind::kChannel, "news"));
@@ -80,14 +80,15 @@ TEST_CASE("a client that leaves costs the others nothing, and leaves no name beh
     subscriptions.add(2, two, kind, "ours");
   }
   subscriptions.remove_all(1, one);
-  CHECK_FALSE(one.has_any());
+  CHECK_FALSE(one.has_subscriptions());
   CHECK(one.memory_bytes() == 0);
   CHECK(receivers(subscriptions, "ours") == std::vector<Receiver>{{2, ""}, {2, "ours"}});
   for (const Kind kind : {Kind::kChannel, Kind::kPattern, Kind::kShardChannel}) {
     GlobMatcher glob;
-    CHECK(subscriptions.names(kind, std::nullopt, glob) == std::vector<std::string_view>{"ours"});
-    CHECK(subscriptions.subscribers(kind, "ours") == 1);
-    CHECK(subscriptions.subscribers(kind, "mine") == 0);
+    CHECK(subscriptions.subscribed_names(kind, std::nullopt, glob) ==
+          std::vector<std::string_view>{"ours"});
+    CHECK(subscriptions.subscriber_count(kind, "ours") == 1);
+    CHECK(subscriptions.subscriber_count(kind, "mine") == 0);
   }
 }
 
@@ -100,13 +101,13 @@ TEST_CASE("the names of one kind are listed in order, also if they are removed i
     subscriptions.add(1, one, Kind::kShardChannel, name);
   }
   subscriptions.add(1, one, Kind::kPattern, "p");
-  const std::vector<std::string> names = one.names(Kind::kChannel);
+  const std::vector<std::string> names = one.subscribed_names(Kind::kChannel);
   CHECK(names == std::vector<std::string>{"", "a", "b", "c"});
   for (const std::string& name : names) subscriptions.remove(1, one, Kind::kChannel, name);
-  CHECK(one.names(Kind::kChannel).empty());
-  CHECK(one.count(Kind::kShardChannel) == 4);
+  CHECK(one.subscribed_names(Kind::kChannel).empty());
+  CHECK(one.subscription_count(Kind::kShardChannel) == 4);
   GlobMatcher glob;
-  CHECK(subscriptions.names(Kind::kShardChannel, "[ab]", glob) ==
+  CHECK(subscriptions.subscribed_names(Kind::kShardChannel, "[ab]", glob) ==
         std::vector<std::string_view>{"a", "b"});
 }
 

@@ -34,7 +34,8 @@ ChangedKeys changed(const std::vector<std::string_view>& keys) {
 
 std::vector<std::string> told_by(TrackedKeys& tracked, const std::vector<std::string_view>& keys) {
   const Told told;
-  tracked.forget(changed(keys), [&](const auto& stale, const auto& ids) { told(stale, ids); });
+  tracked.invalidate_keys(changed(keys),
+                          [&](const auto& stale, const auto& ids) { told(stale, ids); });
   return told.lines;
 }
 
@@ -45,17 +46,17 @@ using Lines = std::vector<std::string>;
 TEST_CASE("clients hear of the next change of a key that they have read, and of no other",
           "[tracking]") {
   TrackedKeys tracked;
-  tracked.remember(9, "a");
-  tracked.remember(7, "a");
-  tracked.remember(7, "a");
-  tracked.remember(7, "b");
+  tracked.track_key(9, "a");
+  tracked.track_key(7, "a");
+  tracked.track_key(7, "a");
+  tracked.track_key(7, "b");
   CHECK(tracked.key_count() == 2);
-  CHECK(tracked.item_count() == 3);
+  CHECK(tracked.key_client_pair_count() == 3);
   CHECK(told_by(tracked, {"a", "c"}) == Lines{"a: 7 9"});
   CHECK(told_by(tracked, {"a"}).empty());
-  tracked.remember(7, "a");
+  tracked.track_key(7, "a");
   CHECK(told_by(tracked, {"a", "b"}) == Lines{"a: 7", "b: 7"});
-  CHECK(tracked.item_count() == 0);
+  CHECK(tracked.key_client_pair_count() == 0);
 }
 
 TEST_CASE("a prefix stands for all keys that begin with it", "[tracking]") {
@@ -65,7 +66,7 @@ TEST_CASE("a prefix stands for all keys that begin with it", "[tracking]") {
     const ClientTracking before = tracking;
     tracking.mode = ClientTracking::Mode::kBroadcast;
     REQUIRE(add_prefixes(prefixes, tracking).empty());
-    tracked.changed(client, before, tracking);
+    tracked.update_client_options(client, before, tracking);
   };
   ClientTracking seven;
   ClientTracking eight;
@@ -78,8 +79,8 @@ TEST_CASE("a prefix stands for all keys that begin with it", "[tracking]") {
   const Lines lines = told_by(tracked, {"a", "a:1", "a:2", "b", "c"});
   CHECK(std::set<std::string>(lines.begin(), lines.end()) ==
         std::set<std::string>{"a:1 a:2: 7 8", "b: 8", "a a:1 a:2 b c: 9"});
-  tracked.stop(9, nine);
-  tracked.stop(8, eight);
+  tracked.disable_tracking(9, nine);
+  tracked.disable_tracking(8, eight);
   CHECK(tracked.clients() == std::set<std::uint64_t>{7});
   CHECK(told_by(tracked, {"a:1", "b"}) == Lines{"a:1: 7"});
   CHECK(tracked.prefix_count() == 1);
@@ -87,66 +88,67 @@ TEST_CASE("a prefix stands for all keys that begin with it", "[tracking]") {
 
 TEST_CASE("clients that cache too many keys are told to forget some", "[tracking]") {
   TrackedKeys tracked(10'000);
-  for (int i = 0; i < 1000; ++i) tracked.remember(7, "key-" + std::to_string(i));
+  for (int i = 0; i < 1000; ++i) tracked.track_key(7, "key-" + std::to_string(i));
   std::size_t told = 0;
   const auto count = [&](const StaleKeys& keys, const TrackedKeys::ClientIds&) {
     told += keys.keys.size();
   };
-  tracked.make_room(count);
+  tracked.evict_excess_keys(count);
   CHECK(tracked.key_count() + told == 1000);
   CHECK(tracked.key_count() > 50);
   CHECK(tracked.key_count() < 100);
-  tracked.make_room(count);
+  tracked.evict_excess_keys(count);
   CHECK(tracked.key_count() + told == 1000);
 }
 
 TEST_CASE("the writer of an entry is known until its changes were reported", "[tracking]") {
   TrackedKeys tracked;
-  tracked.note_write(GroupId{1}, Index{5}, 7);
-  CHECK(tracked.has_written(GroupId{1}, Index{5}, 7));
-  CHECK_FALSE(tracked.has_written(GroupId{1}, Index{5}, 8));
-  CHECK_FALSE(tracked.has_written(GroupId{1}, Index{}, 7));  // several entries have changed the key
-  tracked.forget_writers();
-  CHECK_FALSE(tracked.has_written(GroupId{1}, Index{5}, 7));
+  tracked.record_entry_writer(GroupId{1}, Index{5}, 7);
+  CHECK(tracked.is_entry_writer(GroupId{1}, Index{5}, 7));
+  CHECK_FALSE(tracked.is_entry_writer(GroupId{1}, Index{5}, 8));
+  CHECK_FALSE(
+      tracked.is_entry_writer(GroupId{1}, Index{}, 7));  // several entries have changed the key
+  tracked.clear_entry_writers();
+  CHECK_FALSE(tracked.is_entry_writer(GroupId{1}, Index{5}, 7));
 }
 
 TEST_CASE("listen() returns whether all later changes will be reported", "[tracking]") {
   ChangeReports reports;
   reports.begin_batch();
-  CHECK_FALSE(reports.listen());
-  reports.publish(Index{1});
-  CHECK(reports.listen());
+  CHECK_FALSE(reports.enable_reporting());
+  reports.publish_batch_report(Index{1});
+  CHECK(reports.enable_reporting());
   reports.begin_batch();
-  REQUIRE(reports.is_listening());
-  CHECK(reports.listen());
-  reports.batch().add("a", Index{2});
-  reports.publish(Index{2});
-  CHECK(reports.take(Index{1}).empty());
-  CHECK(reports.take(Index{2}).keys() == ChangedKeys::Keys{{"a", Index{2}}});
-  CHECK(reports.take(Index{2}).empty());
+  REQUIRE(reports.is_reporting_batch());
+  CHECK(reports.enable_reporting());
+  reports.batch_report().add("a", Index{2});
+  reports.publish_batch_report(Index{2});
+  CHECK(reports.take_reports_up_to(Index{1}).empty());
+  CHECK(reports.take_reports_up_to(Index{2}).keys() == ChangedKeys::Keys{{"a", Index{2}}});
+  CHECK(reports.take_reports_up_to(Index{2}).empty());
 }
 
 TEST_CASE("nothing is reported while nobody needs it, and nothing is lost afterwards",
           "[tracking]") {
   ChangeReports reports;
-  REQUIRE(reports.listen());
+  REQUIRE(reports.enable_reporting());
   reports.begin_batch();
-  reports.batch().add("a", Index{1});
-  reports.ignore();
-  REQUIRE(reports.listen());  // this batch is still reported
-  reports.publish(Index{1});
-  CHECK(reports.take(Index{1}).keys() == ChangedKeys::Keys{{"a", Index{1}}});
+  reports.batch_report().add("a", Index{1});
+  reports.disable_reporting();
+  REQUIRE(reports.enable_reporting());  // this batch is still reported
+  reports.publish_batch_report(Index{1});
+  CHECK(reports.take_reports_up_to(Index{1}).keys() == ChangedKeys::Keys{{"a", Index{1}}});
 
   reports.begin_batch();
-  reports.batch().add("b", Index{2});
-  reports.publish(Index{2});
-  reports.ignore();
+  reports.batch_report().add("b", Index{2});
+  reports.publish_batch_report(Index{2});
+  reports.disable_reporting();
   reports.begin_batch();
-  CHECK_FALSE(reports.is_listening());
-  CHECK_FALSE(reports.listen());
-  reports.publish(Index{3});
-  CHECK(reports.listen());
-  CHECK(reports.take(Index{3}).empty());
+  CHECK_FALSE(reports.is_reporting_batch());
+  CHECK_FALSE(reports.enable_reporting());
+  reports.publish_batch_report(Index{3});
+  CHECK(reports.enable_reporting());
+  CHECK(reports.take_reports_up_to(Index{3}).empty());
 }
 
 TEST_CASE("changes by several entries belong to none of them", "[tracking]") {
@@ -164,7 +166,7 @@ TEST_CASE("so many changes that they need much memory count as a change of every
   ChangedKeys changes;
   const std::string large(1 << 20, 'x');
   for (int i = 0; i < 10; ++i) changes.add(large + std::to_string(i), Index{5});
-  CHECK(changes.has_all());
+  CHECK(changes.all_keys_changed());
   CHECK(changes.keys().empty());
   changes.add("a", Index{6});
   CHECK(changes.keys().empty());

@@ -17,9 +17,11 @@ TEST_CASE("a user name can't imitate the warning of an early commit", "[sql]") {
 
 TEST_CASE("only a failure of recovery itself shows that a copy is damaged", "[sql]") {
   CHECK(parse_log_line("@7|XX000|startup|PANIC:  could not locate a valid checkpoint")
-            .shows_damage());
-  CHECK_FALSE(parse_log_line("@7|53100|startup|FATAL:  could not extend file").shows_damage());
-  CHECK_FALSE(parse_log_line("@7|58P01|postmaster|FATAL:  could not access file").shows_damage());
+            .reports_corruption());
+  CHECK_FALSE(
+      parse_log_line("@7|53100|startup|FATAL:  could not extend file").reports_corruption());
+  CHECK_FALSE(
+      parse_log_line("@7|58P01|postmaster|FATAL:  could not access file").reports_corruption());
 }
 
 }  // namespace

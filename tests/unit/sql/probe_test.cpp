@@ -5,7 +5,7 @@
 
 TEST_CASE("a commit that is logged just before the disk hangs does not hide a blocked probe",
           "[sql]") {
-  seshat::postgres::Probe::WaitTimer wait;
+  seshat::postgres::HealthProbe::WaitTimer wait;
   wait.begin(1'000, "it completes no commit");
   wait.note_progress(1'010);
   CHECK(wait.age_ms(7'010) == 6'000);

@@ -64,17 +64,17 @@ TEST_CASE("a client that sends everything and closes its half before it reads ge
   const bool is_quick = GENERATE(true, false);
   const Relay::ForwardingChecks replies{[=](std::string_view) { return is_quick; },
                                         [](std::string_view&) { return true; }};
-  const Relayed relayed(loops.next(), replies, "first");
+  const Relayed relayed(loops.next_loop(), replies, "first");
   std::string large;
   for (int i = 0; i < 500'000; ++i) large += std::to_string(i);
   auto replied = std::async(std::launch::async, [&] {
     const bool is_written = relayed.server.outer->write(large);
-    relayed.server.outer->finish();
+    relayed.server.outer->half_close();
     return is_written;
   });
   auto requests = std::async(std::launch::async, [&] { return read_all(*relayed.server.outer); });
   CHECK(relayed.client.outer->write(large));
-  relayed.client.outer->finish();
+  relayed.client.outer->half_close();
   CHECK((requests.get() == "first" + large));
   CHECK((read_all(*relayed.client.outer) == large));
   CHECK(replied.get());
@@ -84,7 +84,7 @@ TEST_CASE("a reply that waits for its check delays no other client, and passes o
           "[sql]") {
   const bool is_allowed = GENERATE(true, false);
   sql_server::RelayLoops loops;
-  asio::io_context& loop = loops.next();
+  asio::io_context& loop = loops.next_loop();
   std::promise<void> waits;
   std::promise<bool> verdict;
   const auto slow = [&](std::string_view& bytes) {

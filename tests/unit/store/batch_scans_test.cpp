@@ -16,16 +16,16 @@ TEST_CASE("scans of a batch find the right rows, and pass deleted ones only once
     const std::string key = std::to_string(i);
     before.bytes[key] = "old";
     if (i % 5000 == 0) now.bytes[key] = "old";
-    if (i % 5000 != 0) changes.at(key).erase();
+    if (i % 5000 != 0) changes.find_or_add_tombstone(key).mark_deleted();
   }
   const tests::ScannedMap disk(before);
-  BatchScans scans(disk, changes);
+  BatchScanner scans(disk, changes);
   std::uint64_t seed = 1;
   const auto any_key = [&] { return std::to_string(10'000 + splitmix64(seed) % 200 * 250); };
   for (int round = 0; round < 300; ++round) {
     const std::string added = any_key(), erased = any_key(), from = any_key(), to = any_key();
-    scans.note_put(changes.put(added, now.bytes[added] = "new"));
-    changes.at(erased).erase();
+    scans.index_written_row(changes.put(added, now.bytes[added] = "new"));
+    changes.find_or_add_tombstone(erased).mark_deleted();
     now.bytes.erase(erased);
     std::string seen, expected;
     const auto into = [](std::string& text) {

@@ -24,7 +24,7 @@ constexpr std::uint64_t kMb = 1 << 20;
 std::string row_of(int i, std::uint32_t number = 0) {
   const std::string key = std::to_string(i);
   std::string row;
-  value_key(number, slot_of(key), key, row);
+  build_value_row_key(number, slot_of(key), key, row);
   return row;
 }
 
@@ -36,9 +36,9 @@ struct Rows {
   }
   [[nodiscard]] StoreGroup& group() const { return *groups.find(kData); }
   [[nodiscard]] rocksdb::ColumnFamilyHandle* family() const {
-    return &group().data.now()->family();
+    return &group().data.current()->column_family();
   }
-  [[nodiscard]] const OrderedMap& map() const { return group().data.now()->on_disk(); }
+  [[nodiscard]] const OrderedMap& map() const { return group().data.current()->disk_view(); }
 
   void put(const std::string& row, const std::string& value) const {
     REQUIRE(database.db().Put({}, family(), row, value).ok());
@@ -57,7 +57,8 @@ struct Rows {
     }
     flush();
   }
-  [[nodiscard]] DeadBytes estimate(const DeadDatabases::Numbers& numbers = {}) const {
+  [[nodiscard]] DeadBytesEstimate estimate(
+      const DeadDatabaseTracker::DatabaseNumbers& numbers = {}) const {
     return estimate_dead_bytes(database.db(), *family(), numbers);
   }
   [[nodiscard]] CompactionPicker picker(std::uint64_t max_step_bytes) const {
@@ -72,7 +73,7 @@ struct Rows {
     return *result;
   }
   [[nodiscard]] std::uint64_t skipped_rows() const {
-    return database.ticker(rocksdb::NUMBER_ITER_SKIP);
+    return database.ticker_count(rocksdb::NUMBER_ITER_SKIP);
   }
 
   MemoryDisk disk;
@@ -90,19 +91,19 @@ TEST_CASE("no step exceeds its limit, although tombstones overlap all of the dat
   constexpr std::uint64_t kLimitBytes = 400'000;
   Rows rows;
   const auto run = [&](const CompactionStep& step) {
-    CHECK(step.size_bytes <= kLimitBytes);
-    REQUIRE(rows.database.compact(*rows.family(), step, kLimitBytes / 8).ok());
+    CHECK(step.input_bytes <= kLimitBytes);
+    REQUIRE(rows.database.run_compaction_step(*rows.family(), step, kLimitBytes / 8).ok());
   };
   for (int i = 0; i < 4000; i += 100) {
     rows.write(i, i + 100, 1000);
     while (const auto step = rows.picker(kLimitBytes).next_step()) run(*step);
   }
-  CHECK(rows.picker(kLimitBytes).level_0_tables() < 3);
+  CHECK(rows.picker(kLimitBytes).level_0_table_count() < 3);
   rows.write(0, 3000, 0);
-  const FullCompaction full = rows.picker(kLimitBytes).begin_full_compaction();
+  const FullCompaction full = rows.picker(kLimitBytes).plan_full_compaction();
   while (const auto step = rows.picker(kLimitBytes).next_step(full)) run(*step);
   CHECK(rows.estimate().table_bytes < 1'100'000);
-  CHECK(rows.estimate().tombstones == 0);
+  CHECK(rows.estimate().tombstone_count == 0);
   std::string value;
   for (int i = 0; i < 4000; ++i)
     REQUIRE(rows.map().get(row_of(i), value) == (i < 3000 ? Lookup::kAbsent : Lookup::kFound));
@@ -114,8 +115,8 @@ TEST_CASE("dead rows are counted by their size, however they have died", "[store
   rows.write(40, 4040, 1000);
   REQUIRE(rows.compact_all());
   CHECK(rows.estimate().dead_bytes == 0);
-  CHECK(rows.estimate({.next = 1}).dead_bytes > 7'900'000);  // the database was emptied
-  rows.write(0, 40, GENERATE(0U, 8U));                       // deleted, or overwritten
+  CHECK(rows.estimate({.next_number = 1}).dead_bytes > 7'900'000);  // the database was emptied
+  rows.write(0, 40, GENERATE(0U, 8U));                              // deleted, or overwritten
   CHECK(rows.estimate().dead_bytes > 3'000'000);
   CHECK(rows.estimate().dead_bytes < 5'000'000);
 }
@@ -157,22 +158,22 @@ TEST_CASE("clients can't use the space that a running compaction needs", "[store
   Rows rows;
   DiskSpace space(*rows.env, "/data", 300 * kMb);
   rows.disk.set_free_space(1100 * kMb);
-  space.measure();
+  space.measure_free_space();
   REQUIRE(space.max_compaction_bytes() == 300 * kMb);
-  space.set_compaction_input(300 * kMb);
-  space.add_compaction_output(250 * kMb);
+  space.set_compaction_input_bytes(300 * kMb);
+  space.add_compaction_output_bytes(250 * kMb);
   rows.disk.set_free_space(250 * kMb);
-  space.note_written(600 * kMb);
-  CHECK_FALSE(space.is_low());
+  space.record_bytes_written(600 * kMb);
+  CHECK_FALSE(space.is_below_reserve());
   rows.disk.set_free_space(245 * kMb);
-  space.note_written(5 * kMb);
-  CHECK(space.is_low());
+  space.record_bytes_written(5 * kMb);
+  CHECK(space.is_below_reserve());
 }
 
 TEST_CASE("writes slow down while level 0 grows, but never stop", "[store]") {
   const Rows rows;
   const auto delay_ms = [&](std::uint64_t tables) {
-    rows.group().level_0_tables = tables;
+    rows.group().level_0_table_count = tables;
     return StoreCompactor::apply_delay_for(rows.group(), 640'000).count() / 1000;
   };
   CHECK(delay_ms(31) == 0);
@@ -189,7 +190,7 @@ TEST_CASE("a call of SCAN steps over a limited number of tombstones, and misses 
   const std::uint32_t database = GENERATE(0U, 2U);
   std::string value;
   codec::encode(StoredValue{}, value);
-  rows.put(std::string(kDataStateKey), codec::encode(MachineState{}));
+  rows.put(std::string(kMachineStateRowKey), codec::encode(MachineState{}));
   for (int i = 0; i < 40'000; ++i) rows.erase(row_of(i, static_cast<std::uint32_t>(i % 4)));
   for (int i = 0; i < 5; ++i) rows.put(row_of(i, database), value);
   ReadScratch scratch;
@@ -200,7 +201,7 @@ TEST_CASE("a call of SCAN steps over a limited number of tombstones, and misses 
   do {
     const std::uint64_t before = rows.skipped_rows();
     bool crowded = false;
-    REQUIRE(key_commands::scan_sections(call, options, page, crowded) == Lookup::kFound);
+    REQUIRE(key_commands::scan_whole_buckets(call, options, page, crowded) == Lookup::kFound);
     CHECK(rows.skipped_rows() - before < 4'000);
   } while (page.cursor != 0);
   std::ranges::sort(page.keys);
@@ -214,7 +215,7 @@ TEST_CASE("tombstones are compacted when scans have wasted enough time on them",
   for (int i = 0; i < 10; ++i)
     REQUIRE(rows.map().scan("\x10", "\x11", [](auto, auto) { return true; }) == Lookup::kFound);
   REQUIRE(eventually([&] { return rows.compactor.run_once(); }));
-  CHECK(rows.estimate().tombstones == 0);
+  CHECK(rows.estimate().tombstone_count == 0);
 }
 
 TEST_CASE("expiry steps over each tombstone at most once", "[store]") {
@@ -222,7 +223,7 @@ TEST_CASE("expiry steps over each tombstone at most once", "[store]") {
   const Rows rows;
   const auto index_row = [](int i, std::uint64_t at_ms) {
     std::string row;
-    expiry_key(at_ms, row_of(i), row);
+    build_expiry_row_key(at_ms, row_of(i), row);
     return row;
   };
   for (int i = 0; i < kKeys; ++i) {
@@ -230,14 +231,14 @@ TEST_CASE("expiry steps over each tombstone at most once", "[store]") {
     rows.put(index_row(i, 20), "");
     rows.erase(index_row(i, 99'000));
   }
-  Expiry expiry;
-  while (const auto scan = expiry.begin(0, 1000)) {
-    const ExpiredKeys found = expired_keys(rows.map(), *scan);
-    expiry.found(found);
+  ExpiryScheduler expiry;
+  while (const auto scan = expiry.begin_scan_if_due(0, 1000)) {
+    const ExpiredKeys found = find_expired_keys(rows.map(), *scan);
+    expiry.on_scan_result(found);
     for (const std::string& key : found.keys) rows.erase(index_row(std::stoi(key), 20));
-    if (!found.keys.empty()) expiry.done({Outcome::Kind::kInteger, std::ssize(found.keys)});
+    if (!found.keys.empty()) expiry.on_done({Outcome::Kind::kInteger, std::ssize(found.keys)});
   }
-  CHECK(expiry.removed() == kKeys);
+  CHECK(expiry.removed_key_count() == kKeys);
   CHECK(rows.skipped_rows() < kKeys + 2'000);
 }
 
@@ -246,17 +247,18 @@ TEST_CASE("the sweep of pages does not step over its own tombstones", "[store]")
   PageSweeper sweeper;
   for (std::uint64_t number = 0; number < 200; ++number) {
     for (std::uint64_t page = 0; page < (number == 0 ? 5 * kMaxRowsPerSweep : 1); ++page) {
-      std::string row = collections::collection_key(collections::kPagePrefix, {7, 0, number});
+      std::string row = collections::row_key_prefix(collections::kPagePrefix, {7, 0, number});
       collections::append_page_number(row, page);
       rows.put(row, "page");
     }
     const std::string garbage =
-        collections::collection_key(collections::kGarbagePrefix, {7, 0, number});
+        collections::row_key_prefix(collections::kGarbagePrefix, {7, 0, number});
     rows.put(garbage, "1");
     RowTable written;
     if (number != 0) written.put(garbage, "1");  // the first one is from before a restart
-    sweeper.note_garbage_rows(*rows.group().data.now(), written);
-    while (sweeper.has_work()) REQUIRE(sweeper.sweep(rows.database, *rows.group().data.now()).ok());
+    sweeper.track_deletion_markers(*rows.group().data.current(), written);
+    while (sweeper.has_work())
+      REQUIRE(sweeper.sweep_one_batch(rows.database, *rows.group().data.current()).ok());
   }
   CHECK(rows.skipped_rows() < 1'000);
   REQUIRE(rows.compact_all());

@@ -183,7 +183,7 @@ bool log_matches(const GroupModel& group, const raft::Restored& found, std::size
 
 struct Machines {
   CountingMachine counting;
-  KeyValueMachine key_value;
+  KeyValueStateMachine key_value;
   StateMachine& of(GroupId id) {
     if (id == kSystemGroup) return counting;
     return key_value;
@@ -295,7 +295,8 @@ TEST_CASE("what a start was given is on disk: a power cut right after it takes n
   gate.close();
   (*store)->start(listener);
   (*store)->append(kSystemGroup, write(1, entries(1, 1, 10)));
-  REQUIRE(eventually([&] { return (*store)->stats().batches == 1; }));  // written, and not synced
+  REQUIRE(eventually(
+      [&] { return (*store)->stats().log_write_batches == 1; }));  // written, and not synced
   for (std::uint64_t seed = 0; seed < 8; ++seed) {
     MemoryDisk killed = disk.after_kill();
     const auto next_env = killed.env();
@@ -376,7 +377,7 @@ class SyncedLog {
     REQUIRE(sequence != 0);
     REQUIRE(eventually([&] {
       const Killed now(disk_);
-      const auto mark = DurableMark::open(*now.env, "/data/node1/durable-mark");
+      const auto mark = SyncedSequenceFile::open(*now.env, "/data/node1/durable-mark");
       return mark && mark->sequence() >= sequence;
     }));
   }

@@ -16,7 +16,7 @@ TEST_CASE("a rejected directory can't be opened again, and says why", "[store]")
   {
     const Result<DataDir> dir = DataDir::open(env, path);
     REQUIRE(dir);
-    REQUIRE(dir->reject("its data is wrong"));
+    REQUIRE(dir->mark_unusable("its data is wrong"));
   }
   for (const auto open : {&DataDir::open, &DataDir::open_existing}) {
     const Result<DataDir> again = open(env, path);

@@ -22,34 +22,34 @@ namespace {
 
 std::string value_row(std::uint32_t number) {
   std::string row;
-  value_key(number, slot_of("foo"), "foo", row);
+  build_value_row_key(number, slot_of("foo"), "foo", row);
   return row;
 }
 
 std::string index_row(std::uint32_t number) {
   std::string row;
-  expiry_key(12'345, value_row(number), row);
+  build_expiry_row_key(12'345, value_row(number), row);
   return row;
 }
 
 // The state after database 1 was emptied.
 MachineState emptied() {
   MachineState state;
-  state.databases[1].number = kDatabases;
-  state.next_database_number = kDatabases + 1;
+  state.databases[1].number = kStandardDatabaseCount;
+  state.next_database_number = kStandardDatabaseCount + 1;
   return state;
 }
 
 std::string page_row(std::uint32_t number) {
-  std::string row = collections::collection_key(collections::kPagePrefix, {7, number, 1});
+  std::string row = collections::row_key_prefix(collections::kPagePrefix, {7, number, 1});
   collections::append_page_number(row, 1);
   return row;
 }
 
-bool removes(const DeadDatabases& databases, std::string_view row) {
+bool removes(const DeadDatabaseTracker& databases, std::string_view row) {
   std::string value;
   std::string skip_until;
-  return store_detail::DeadRowsFilter(databases.numbers())
+  return store_detail::DeadRowsFilter(databases.database_numbers())
              .FilterV2(0, {row.data(), row.size()}, rocksdb::CompactionFilter::ValueType::kValue,
                        {}, &value, &skip_until) == rocksdb::CompactionFilter::Decision::kRemove;
 }
@@ -61,50 +61,51 @@ TEST_CASE("a row names the number of its database, or belongs to none", "[store]
     CHECK(store_detail::database_number_of_row(value_row(number)) == number);
     CHECK(store_detail::database_number_of_row(index_row(number)) == number);
   }
-  CHECK_FALSE(store_detail::database_number_of_row(kDataStateKey));
-  CHECK_FALSE(store_detail::database_number_of_row(std::string(1, kRemovalPrefix) + "ab"));
+  CHECK_FALSE(store_detail::database_number_of_row(kMachineStateRowKey));
+  CHECK_FALSE(store_detail::database_number_of_row(std::string(1, kLastRemovalRowPrefix) + "ab"));
   CHECK_FALSE(store_detail::database_number_of_row("\x7f a kind of row that comes later"));
   CHECK_FALSE(store_detail::database_number_of_row("\x11short"));
   CHECK_FALSE(store_detail::database_number_of_row(""));
 }
 
 TEST_CASE("compactions remove the rows of a database that was emptied, and no others", "[store]") {
-  DeadDatabases databases;
-  CHECK_FALSE(databases.numbers().has_dead_numbers());
-  databases.note_durable(MachineState{});
-  CHECK_FALSE(databases.numbers().has_dead_numbers());
+  DeadDatabaseTracker databases;
+  CHECK_FALSE(databases.database_numbers().has_dead_numbers());
+  databases.update_from_durable_state(MachineState{});
+  CHECK_FALSE(databases.database_numbers().has_dead_numbers());
   CHECK_FALSE(removes(databases, value_row(1)));
-  databases.note_durable(emptied());
-  CHECK(databases.numbers().has_dead_numbers());
+  databases.update_from_durable_state(emptied());
+  CHECK(databases.database_numbers().has_dead_numbers());
   CHECK(removes(databases, value_row(1)));
   CHECK(removes(databases, index_row(1)));
-  for (const std::uint32_t number : {0U, 2U, kDatabases, kDatabases + 1, 70'000U}) {
+  for (const std::uint32_t number :
+       {0U, 2U, kStandardDatabaseCount, kStandardDatabaseCount + 1, 70'000U}) {
     CHECK_FALSE(removes(databases, value_row(number)));
     CHECK_FALSE(removes(databases, index_row(number)));
   }
-  CHECK_FALSE(removes(databases, kDataStateKey));
+  CHECK_FALSE(removes(databases, kMachineStateRowKey));
 }
 
 TEST_CASE("a frozen state keeps the rows of databases that are emptied later", "[store]") {
-  DeadDatabases databases;
-  databases.note_durable(MachineState{});
-  auto hold = databases.hold();
-  databases.note_durable(emptied());
+  DeadDatabaseTracker databases;
+  databases.update_from_durable_state(MachineState{});
+  auto hold = databases.pause_cleanup();
+  databases.update_from_durable_state(emptied());
   CHECK_FALSE(removes(databases, value_row(1)));
   hold.reset();
-  databases.note_durable(emptied());
+  databases.update_from_durable_state(emptied());
   CHECK(removes(databases, value_row(1)));
 }
 
 TEST_CASE("dead rows disappear from tables on disk", "[store]") {
   const tests::TemporaryDir dir;
-  const auto databases = std::make_shared<DeadDatabases>();
+  const auto databases = std::make_shared<DeadDatabaseTracker>();
   rocksdb::Options options;
   options.create_if_missing = true;
   options.compaction_filter_factory = store_detail::dead_rows_filter_factory(databases);
   std::unique_ptr<rocksdb::DB> db;
   const auto open = [&](auto* opened) { return rocksdb::DB::Open(options, dir / "db", opened); };
-  REQUIRE(store_detail::open_into(db, open).ok());
+  REQUIRE(store_detail::open_into_unique_ptr(db, open).ok());
   const auto keys = [&] {
     std::vector<std::string> keys;
     const std::unique_ptr<rocksdb::Iterator> row(db->NewIterator({}));
@@ -120,10 +121,10 @@ TEST_CASE("dead rows disappear from tables on disk", "[store]") {
   }
   std::ranges::sort(alive);
   REQUIRE(db->Flush({}).ok());
-  databases->note_durable(MachineState{});
+  databases->update_from_durable_state(MachineState{});
   REQUIRE(db->CompactRange({}, nullptr, nullptr).ok());
   CHECK(keys().size() == 9);
-  databases->note_durable(emptied());
+  databases->update_from_durable_state(emptied());
   REQUIRE(db->CompactRange({}, nullptr, nullptr).ok());
   CHECK(keys() == alive);
 }

@@ -15,7 +15,7 @@ constexpr const char* kPath = "/mark";
 
 std::uint64_t mark_on(MemoryDisk& disk) {
   const auto env = disk.env();
-  const auto mark = DurableMark::open(*env, kPath);
+  const auto mark = SyncedSequenceFile::open(*env, kPath);
   INFO((mark ? "" : mark.error().text));
   REQUIRE(mark);
   return mark->sequence();
@@ -32,7 +32,7 @@ TEST_CASE("a new mark promises nothing", "[durable_mark]") {
 TEST_CASE("the bytes of a mark are those of the worked example", "[durable_mark]") {
   MemoryDisk disk;
   const auto env = disk.env();
-  auto mark = DurableMark::open(*env, kPath);
+  auto mark = SyncedSequenceFile::open(*env, kPath);
   REQUIRE((mark && mark->advance(300)));
   const std::string content = disk.content(kPath);
   const std::string slot = content.substr(4096);
@@ -46,7 +46,7 @@ TEST_CASE("the bytes of a mark are those of the worked example", "[durable_mark]
 TEST_CASE("a mark never goes back", "[durable_mark]") {
   MemoryDisk disk;
   const auto env = disk.env();
-  auto mark = DurableMark::open(*env, kPath);
+  auto mark = SyncedSequenceFile::open(*env, kPath);
   REQUIRE((mark->advance(10) && mark->advance(7)));
   CHECK(mark->sequence() == 10);
   REQUIRE(mark->sync());
@@ -65,7 +65,7 @@ TEST_CASE(
       std::uint64_t synced = 0;
       std::uint64_t written = 0;
       {
-        auto mark = DurableMark::open(*env, kPath);
+        auto mark = SyncedSequenceFile::open(*env, kPath);
         REQUIRE(mark);
         while (!disk.is_off()) {
           ++written;
@@ -87,7 +87,7 @@ TEST_CASE("a mark without a readable slot is refused, one slot is enough", "[dur
   MemoryDisk disk;
   const auto env = disk.env();
   {
-    auto mark = DurableMark::open(*env, kPath);
+    auto mark = SyncedSequenceFile::open(*env, kPath);
     REQUIRE((mark->advance(5) && mark->sync() && mark->advance(6)));
   }
   std::string content = disk.content(kPath);
@@ -97,7 +97,7 @@ TEST_CASE("a mark without a readable slot is refused, one slot is enough", "[dur
   CHECK(mark_on(disk) == 5);
   content[(4096 - newer) + 14] ^= 1;
   disk.set_content(kPath, content);
-  const auto mark = DurableMark::open(*env, kPath);
+  const auto mark = SyncedSequenceFile::open(*env, kPath);
   REQUIRE_FALSE(mark);
   CHECK_THAT(mark.error().text, ContainsSubstring("/mark is damaged"));
 }
@@ -105,7 +105,7 @@ TEST_CASE("a mark without a readable slot is refused, one slot is enough", "[dur
 TEST_CASE("a failed write or sync of the mark is an error that names it", "[durable_mark]") {
   MemoryDisk disk;
   const auto env = disk.env();
-  auto mark = DurableMark::open(*env, kPath);
+  auto mark = SyncedSequenceFile::open(*env, kPath);
   REQUIRE(mark->advance(1));
   disk.set_hook(
       [](DiskOperation, const std::string&) { return rocksdb::IOStatus::IOError("bad"); });

@@ -30,14 +30,14 @@ std::string key(std::uint64_t i) { return "key " + std::to_string(i); }
 std::string value_for(std::uint64_t i) { return std::to_string(i) + std::string(500, 'v'); }
 std::string row_of(const std::string& name, std::uint32_t number = 0) {
   std::string row;
-  value_key(number, slot_of(name), name, row);
+  build_value_row_key(number, slot_of(name), name, row);
   return row;
 }
 
 // A store on the real disk with kKeys keys in tables, and almost no caches.
 struct LargeStore {
   explicit LargeStore(StateMachine& machine) {
-    KeyValueMachine filler;
+    KeyValueStateMachine filler;
     open(filler);
     std::vector<raft::Entry> log;
     for (std::uint64_t i = 1; i <= kKeys; ++i) {
@@ -91,7 +91,7 @@ std::uint64_t count_found(const OrderedMap& map) {
 
 #ifdef RWF_NOWAIT
 TEST_CASE("the event loop finds keys in the file cache, if the file system allows it", "[store]") {
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   const LargeStore large(machine);
   bool is_allowed = true;
   large.for_each_table([&](int file) {
@@ -104,7 +104,7 @@ TEST_CASE("the event loop finds keys in the file cache, if the file system allow
 }
 
 TEST_CASE("keys that only the disk has are never taken for absent", "[store]") {
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   const LargeStore large(machine);
   large.for_each_table([](int file) { (void)::posix_fadvise(file, 0, 0, POSIX_FADV_DONTNEED); });
   (void)count_found(large.store->cached(kData));
@@ -117,13 +117,13 @@ TEST_CASE("keys that only the disk has are never taken for absent", "[store]") {
 TEST_CASE("a thread that may not wait opens no table, and reads no large block", "[store]") {
   const TemporaryDir dir;
   const std::string path = dir.write("table", std::string(1 << 20, 't'));
-  const auto env = env_with_file_cache();
+  const auto env = env_with_nonblocking_reads();
   std::unique_ptr<rocksdb::RandomAccessFile> file;
   REQUIRE(env->NewRandomAccessFile(path, &file, {}).ok());
   std::string buffer(2 << 20, ' ');
   rocksdb::Slice read;
   {
-    const OnlyFileCache scope;
+    const NonblockingReadScope scope;
     std::unique_ptr<rocksdb::RandomAccessFile> other;
     CHECK(env->NewRandomAccessFile(path, &other, {}).IsIncomplete());
     CHECK(file->Read(0, 1 << 20, &read, buffer.data()).IsIncomplete());
@@ -133,7 +133,7 @@ TEST_CASE("a thread that may not wait opens no table, and reads no large block",
 }
 
 TEST_CASE("a store on the real disk keeps its directory private", "[store]") {
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   const LargeStore large(machine);
   namespace fs = std::filesystem;
   CHECK(fs::status(large.dir / "data").permissions() == fs::perms::owner_all);
@@ -155,7 +155,7 @@ TEST_CASE("many large values are read a few at a time, and all arrive", "[store]
   Node node(disk);
   std::string seen;
   read_disk(*node, kData, [&](const OrderedMap& map) {
-    (void)map.get_all(rows, [&](Lookup lookup, std::string_view value) {
+    (void)map.get_many(rows, [&](Lookup lookup, std::string_view value) {
       seen += lookup == Lookup::kAbsent ? '-' : value.size() > large.size() ? 'L' : '?';
       return true;
     });
@@ -164,12 +164,12 @@ TEST_CASE("many large values are read a few at a time, and all arrive", "[store]
 }
 
 TEST_CASE("short reads wait for the disk at the same time", "[store]") {
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   std::atomic<int> waiting{0};
   std::latch seen(1);
   const LargeStore large(machine);
   for (int i = 0; i < 8; ++i) {
-    large.store->read_from_disk(kData, DiskRead::kFewLookups, [&](const OrderedMap&) {
+    large.store->read_from_disk(kData, DiskReadKind::kFewLookups, [&](const OrderedMap&) {
       ++waiting;
       seen.wait();
     });
@@ -188,9 +188,9 @@ struct ForeseeingMachine final : StateMachine {
     return std::vector<Outcome>(entries.size());
   }
   Result<MachineState> restore(const OrderedMap& map) override {
-    return detail::read_state(map, kDataStateKey);
+    return detail::read_machine_state(map, kMachineStateRowKey);
   }
-  std::vector<std::string> rows_to_read(const std::vector<raft::Entry>&) const override {
+  std::vector<std::string> rows_to_prefetch(const std::vector<raft::Entry>&) const override {
     return {row_of(key(2)), row_of(key(3))};
   }
   std::latch may_end{1};
@@ -233,7 +233,7 @@ TEST_CASE("a machine knows which rows its entries will read", "[store]") {
   const std::vector<raft::Entry> log = {
       entry(1, 1, set_operation("a", "value")), entry(1, 2, delete_operation({"b", "c"})),
       entry(1, 3, "\xff damaged"), entry(1, 4, codec::encode(command))};
-  CHECK(KeyValueMachine().rows_to_read(log) ==
+  CHECK(KeyValueStateMachine().rows_to_prefetch(log) ==
         std::vector{row_of("a"), row_of("b"), row_of("c"), row_of("from", 3), row_of("to", 3)});
 }
 
@@ -246,7 +246,7 @@ TEST_CASE("level 0 of large data is merged when lookups have wasted enough time"
   REQUIRE(database.open([](const std::string&) {}));
   StoreGroups groups;
   groups.add(std::make_unique<StoreGroup>(GroupInfo{kData}, database, nullptr));
-  rocksdb::ColumnFamilyHandle& data = groups.find(kData)->data.now()->family();
+  rocksdb::ColumnFamilyHandle& data = groups.find(kData)->data.current()->column_family();
   rocksdb::DB& db = database.db();
   StoreCompactor compactor(database, groups, [] { return false; });
   const auto add_tables = [&](int count) {

@@ -49,7 +49,7 @@ std::string why_not(MemoryDisk& disk) {
   const auto env = disk.env();
   auto store = Store::open(options_for("/data", env.get()));
   REQUIRE(store);
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   const auto restored = (*store)->restore(kData, machine);
   return restored ? "" : restored.error().text;
 }
@@ -85,7 +85,7 @@ struct OnDisk {
   TemporaryDir dir;
   StoreOptions options;
   Listener listener;
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   raft::Restored data;
   std::unique_ptr<Store> store;
 };
@@ -107,7 +107,7 @@ TEST_CASE("a cut takes what is applied, and no more", "[store][compaction]") {
   CHECK(stats.last_index == Index{100});
   CHECK(stats.durable_applied_index == Index{60});
   CHECK(node->log_stats(kSystem).first_index == Index{1});
-  CHECK(node->stats().log_cuts == 3);
+  CHECK(node->stats().log_compactions == 3);
 }
 
 TEST_CASE("a cut log is restored, with the term of the entry before it (class 17)",
@@ -160,7 +160,7 @@ TEST_CASE("a log that was cut needs a seshat that knows rows of several entries"
     std::string base;
     auto* const family = handles[store_detail::kDataState];
     REQUIRE(db.Get(rocksdb::ReadOptions(), family, "base", &base).ok());
-    CHECK(base.substr(0, 2) == std::string{'\x08', static_cast<char>(kDatabasesRecordVersion)});
+    CHECK(base.substr(0, 2) == std::string{'\x08', static_cast<char>(kBaselineRecordVersion)});
   });
 }
 
@@ -176,7 +176,7 @@ TEST_CASE("a log that begins after what was applied is refused (class 16)", "[st
   const auto env = disk.env();
   std::string bytes;
   SECTION("the state is older than the log") {
-    tamper(*env, store_detail::kDataKv, std::string(kDataStateKey),
+    tamper(*env, store_detail::kDataKv, std::string(kMachineStateRowKey),
            codec::encode(MachineState{Index{10}, Term{1}}));
     CHECK_THAT(why_not(disk), ContainsSubstring("begins at entry 16, but the state machine has "
                                                 "applied only entry 10"));
@@ -230,21 +230,21 @@ TEST_CASE("fetches beside cuts give whole runs of entries, or nothing", "[store]
 }
 
 TEST_CASE("the size of a log and where to cut it are known from memory", "[store][compaction]") {
-  LogSize size(Index{10});
-  CHECK(size.cut_point(0) == Index{10});
-  for (std::uint64_t index = 11; index <= 1010; ++index) size.add(Index{index}, 10'000);
+  LogSizeEstimator size(Index{10});
+  CHECK(size.last_index_to_compact(0) == Index{10});
+  for (std::uint64_t index = 11; index <= 1010; ++index) size.record_append(Index{index}, 10'000);
   CHECK(size.size_bytes() == 10'000'000);
-  const Index half = size.cut_point(5'000'000);
+  const Index half = size.last_index_to_compact(5'000'000);
   CHECK(half > Index{480});
   CHECK(half <= Index{510});
-  CHECK(size.cut_point(20'000'000) == Index{10});
-  size.cut(Index{510});
+  CHECK(size.last_index_to_compact(20'000'000) == Index{10});
+  size.truncate_prefix(Index{510});
   CHECK(size.size_bytes() == 5'000'000);
-  size.truncate(Index{760});
+  size.truncate_suffix(Index{760});
   CHECK(size.size_bytes() == 2'500'000);
-  size.add(Index{761}, 1);
+  size.record_append(Index{761}, 1);
   CHECK(size.size_bytes() == 2'500'001);
-  size.truncate(Index{510});
+  size.truncate_suffix(Index{510});
   CHECK(size.size_bytes() == 0);
 }
 

@@ -23,9 +23,9 @@ struct OpenDatabase {
     // A quarter of what is left when RocksDB has taken its own are opened at the start: two tables.
     options.max_open_files = 20;
     const auto open = [&](auto* opened) { return rocksdb::DB::Open(options, path, opened); };
-    REQUIRE(store_detail::open_into(db, open).ok());
+    REQUIRE(store_detail::open_into_unique_ptr(db, open).ok());
   }
-  [[nodiscard]] StoreMap map(ReadFrom from) const {
+  [[nodiscard]] ColumnFamilyMap map(ReadTier from) const {
     return {*db, *db->DefaultColumnFamily(), from};
   }
   std::unique_ptr<rocksdb::DB> db;
@@ -53,7 +53,7 @@ TEST_CASE(
     int not_in_memory = 0;
     for (int i = 0; i < kTables; ++i) {
       std::string value = "of the key before";  // as in memory that is used again
-      const Lookup lookup = again.map(ReadFrom::kMemory).get(key(i), value);
+      const Lookup lookup = again.map(ReadTier::kMemory).get(key(i), value);
       if (lookup == Lookup::kNotInMemory) ++not_in_memory;
       if (lookup == Lookup::kFound) CHECK(value == "value");
       CHECK((lookup == Lookup::kFound || lookup == Lookup::kNotInMemory));
@@ -61,7 +61,7 @@ TEST_CASE(
     CHECK(not_in_memory > 0);
     for (int i = 0; i < kTables; ++i) {
       std::string value;
-      CHECK(again.map(ReadFrom::kDisk).get(key(i), value) == Lookup::kFound);
+      CHECK(again.map(ReadTier::kDisk).get(key(i), value) == Lookup::kFound);
       CHECK(value == "value");
     }
   }
@@ -74,18 +74,18 @@ TEST_CASE("a batch reads its changes first, then the buffer, newest table first,
   RowTable rows;
   for (int i = 0; i < 5; ++i) rows.put(key(i), "cached");
   RowCache cache(64 << 20);
-  StoreBuffer buffer;
+  WriteBehindBuffer buffer;
   const BufferedMap map(buffer, cache,
-                        StoreMap());  // it has no family: nothing may be read from there
+                        ColumnFamilyMap());  // it has no family: nothing may be read from there
   cache.on_rows_written(rows);
 
   RowTable buffered;
   buffered.put(key(1), "frozen");
-  buffer.merge(buffered, Index{1});
-  REQUIRE(buffer.freeze());
+  buffer.merge_changes(buffered, Index{1});
+  REQUIRE(buffer.freeze_active_rows());
   buffered.put(key(2), "active");
-  buffered.at(key(3)).erase();
-  buffer.merge(buffered, Index{2});
+  buffered.find_or_add_tombstone(key(3)).mark_deleted();
+  buffer.merge_changes(buffered, Index{2});
 
   RowTable changes;
   StoreBatch batch(buffer, map, changes);

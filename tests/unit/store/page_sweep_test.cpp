@@ -26,19 +26,19 @@ class PageMachine final : public StateMachine {
     const collections::CollectionId id{7, 1, 5};
     for (const raft::Entry& entry : entries) {
       for (std::uint32_t page = 1; *entry.data == "make" && page <= kPages; ++page) {
-        std::string row = collections::collection_key(collections::kPagePrefix, id);
+        std::string row = collections::row_key_prefix(collections::kPagePrefix, id);
         collections::append_page_number(row, page);
         batch.put(row, "page");
       }
       if (*entry.data == "drop") {
-        batch.put(collections::collection_key(collections::kGarbagePrefix, id), "1");
+        batch.put(collections::row_key_prefix(collections::kGarbagePrefix, id), "1");
       }
-      batch.put(kDataStateKey, codec::encode(MachineState{entry.index, entry.term}));
+      batch.put(kMachineStateRowKey, codec::encode(MachineState{entry.index, entry.term}));
     }
     return std::vector<Outcome>(entries.size());
   }
   Result<MachineState> restore(const OrderedMap& map) override {
-    return detail::read_state(map, kDataStateKey);
+    return detail::read_machine_state(map, kMachineStateRowKey);
   }
 };
 
@@ -51,7 +51,7 @@ TEST_CASE("pages of a deleted collection disappear from disk", "[store]") {
   options.write_behind_ms = 1;
   auto store = Store::open(options);
   REQUIRE(store);
-  SystemMachine system;
+  SystemStateMachine system;
   PageMachine machine;
   REQUIRE((*store)->restore(kSystem, system));
   REQUIRE((*store)->restore(kData, machine));

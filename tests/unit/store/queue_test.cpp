@@ -16,7 +16,7 @@ namespace {
 
 using namespace std::chrono_literals;
 using namespace seshat::tests;
-using Round = StoreQueue::Round;
+using Round = StoreQueue::WorkBatch;
 
 // What is queued, with no group to write it to: nobody looks there.
 StoreQueue::LogWrite log_write(std::uint64_t id, std::uint64_t count = 1,
@@ -26,20 +26,20 @@ StoreQueue::LogWrite log_write(std::uint64_t id, std::uint64_t count = 1,
 
 Round take(StoreQueue& queue) {
   Round round;
-  CHECK(queue.take(round, StoreQueue::Clock::now()));
+  CHECK(queue.wait_and_take_batch(round, StoreQueue::Clock::now()));
   return round;
 }
 
 TEST_CASE("what is added while the storage thread is busy is its next round, in order", "[store]") {
   StoreQueue queue;
   for (std::uint64_t id = 1; id <= 5; ++id) queue.add(log_write(id));
-  queue.add(StoreQueue::Cut{nullptr, Index{7}});
+  queue.add(StoreQueue::LogCompaction{nullptr, Index{7}});
   queue.add(NodeIdentity{});
   CHECK_FALSE(queue.is_idle());
   const Round round = take(queue);
   REQUIRE(round.writes.size() == 5);
   for (std::uint64_t id = 1; id <= 5; ++id) CHECK(round.writes[id - 1].write.id == id);
-  CHECK(round.cuts.size() == 1);
+  CHECK(round.log_compactions.size() == 1);
   CHECK(round.identity);
   CHECK(queue.is_idle());
 }
@@ -55,12 +55,13 @@ TEST_CASE("held writes wake the storage thread when they are released", "[store]
   StoreQueue queue;
   for (std::uint64_t id = 1; id <= 200; ++id) {
     Round round;
-    auto taken = std::async(std::launch::async,
-                            [&] { return queue.take(round, StoreQueue::Clock::now() + 20s); });
+    auto taken = std::async(std::launch::async, [&] {
+      return queue.wait_and_take_batch(round, StoreQueue::Clock::now() + 20s);
+    });
     std::this_thread::yield();
-    queue.hold_writes(true);
+    queue.set_writes_deferred(true);
     queue.add(log_write(id));
-    queue.hold_writes(false);
+    queue.set_writes_deferred(false);
     REQUIRE(taken.wait_for(10s) == std::future_status::ready);
     CHECK((taken.get() && round.writes.size() == 1));
   }
@@ -72,7 +73,7 @@ TEST_CASE("a stopped queue hands out what is left, and then says that it has end
   queue.stop();
   CHECK(take(queue).writes.size() == 1);
   Round round;
-  CHECK_FALSE(queue.take(round, StoreQueue::Clock::now() + 1h));
+  CHECK_FALSE(queue.wait_and_take_batch(round, StoreQueue::Clock::now() + 1h));
 }
 
 TEST_CASE("take() returns with nothing at the time it was given, or when it is to look again",
@@ -81,9 +82,9 @@ TEST_CASE("take() returns with nothing at the time it was given, or when it is t
   CHECK(take(queue).writes.empty());
   auto waits = std::async(std::launch::async, [&] {
     Round round;
-    return queue.take(round, StoreQueue::Clock::now() + 1h);
+    return queue.wait_and_take_batch(round, StoreQueue::Clock::now() + 1h);
   });
-  queue.wake_storage();
+  queue.wake_storage_thread();
   CHECK(waits.get());
 }
 

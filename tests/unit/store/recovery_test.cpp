@@ -69,14 +69,14 @@ MemoryDisk survivor(std::vector<raft::Entry> rest = {}) {
 
 StoreOptions options_on(rocksdb::Env& env) { return options_for("/data", &env); }
 
-Result<StoppedNode> examine(MemoryDisk& disk) {
+Result<StoppedNodeSummary> examine(MemoryDisk& disk) {
   const auto env = disk.env();
-  return Recovery::examine(options_on(*env));
+  return OfflineRecovery::examine(options_on(*env));
 }
 
-Result<StoppedNode> recover(MemoryDisk& disk) {
+Result<StoppedNodeSummary> recover(MemoryDisk& disk) {
   const auto env = disk.env();
-  return Recovery::recover(options_on(*env));
+  return OfflineRecovery::recover_as_only_voter(options_on(*env));
 }
 
 // Without files that RocksDB is about to delete. Closing it may leave some, which the next open
@@ -125,8 +125,8 @@ TEST_CASE("looking at a survivor changes no file", "[store][recover]") {
   CHECK(node->membership.members.size() == 3);
   CHECK_FALSE(node->is_only_voter);
   CHECK_FALSE(node->was_learner);
-  CHECK(node->committed == Index{3});
-  CHECK(node->last == Index{4});
+  CHECK(node->commit_index == Index{3});
+  CHECK(node->last_index == Index{4});
   CHECK(node->last_term == Term{2});
   CHECK(node->key_count == 2);
   CHECK(node->last_write_ms == 1'000);
@@ -157,8 +157,9 @@ TEST_CASE("a recovered node is the only voter, and commits everything that is in
   CHECK(*committed[0].data == set_operation("c", "3"));
   CHECK(committed[2].configuration->voters == kOnlySelf);
   node.apply(kData, {committed.begin(), committed.begin() + 3});
-  read_disk(*node, kData,
-            [](const OrderedMap& map) { CHECK(KeyValueMachine().restore(map)->key_count == 3); });
+  read_disk(*node, kData, [](const OrderedMap& map) {
+    CHECK(KeyValueStateMachine().restore(map)->key_count == 3);
+  });
 }
 
 TEST_CASE("recovery can be repeated, and then changes nothing", "[store][recover]") {
@@ -209,7 +210,7 @@ TEST_CASE("recovery survives a power failure at any moment", "[store][recover][l
     REQUIRE((found ? "" : found.error().text) == std::string());
     (found->is_only_voter ? was_new : was_old) = true;
     CHECK(found->is_only_voter == (found->identity.cluster_id != kOldCluster));
-    CHECK(found->last == Index{found->is_only_voter ? 5U : 4U});
+    CHECK(found->last_index == Index{found->is_only_voter ? 5U : 4U});
     REQUIRE(recover(after));
     const Node node(after);
     CHECK(node.system_machine.restored_membership()->members.size() == 1);
@@ -235,7 +236,7 @@ TEST_CASE("a node that runs is not recovered", "[store][recover]") {
   MemoryDisk disk = survivor();
   const Node running(disk);
   const auto env = disk.env();
-  CHECK_FALSE(Recovery::recover(options_on(*env)));
+  CHECK_FALSE(OfflineRecovery::recover_as_only_voter(options_on(*env)));
 }
 
 TEST_CASE("a directory that lost synced data is not recovered, and stays as it is",
@@ -258,7 +259,7 @@ TEST_CASE("what a learner and a removed node had can be recovered, too", "[store
   {
     Node node(removed);
     node->set_removed();
-    REQUIRE(eventually([&] { return node->stats().syncs != 0; }));
+    REQUIRE(eventually([&] { return node->stats().wal_syncs != 0; }));
   }
   CHECK(examine(removed)->identity.removed);
   CHECK_FALSE(recover(removed)->identity.removed);

@@ -27,20 +27,20 @@ std::string read(RowCache& cache, const std::string& key) {
 
 void write(RowCache& cache, const std::string& key, const std::string& value) {
   RowTable rows;
-  rows.at(key).set(value);
+  rows.find_or_add_tombstone(key).set_value(value);
   cache.on_rows_written(rows);
 }
 
 void erase(RowCache& cache, const std::string& key) {
   RowTable rows;
-  rows.at(key).erase();
+  rows.find_or_add_tombstone(key).mark_deleted();
   cache.on_rows_written(rows);
 }
 
 TEST_CASE("what was read or written is found", "[row_cache]") {
   RowCache cache(kRoom);
   CHECK(read(cache, "read") == "(unknown)");
-  cache.add_read_row("read", "1", cache.version());
+  cache.put_unless_stale("read", "1", cache.write_version());
   write(cache, "written", "2");
   write(cache, "empty", "");
   CHECK(read(cache, "read") == "1");
@@ -56,7 +56,7 @@ TEST_CASE("a large row is cached only once it has been read", "[row_cache]") {
   const std::string second(20'001, 'b');
   write(cache, "k", first);
   CHECK(cache.size_bytes() == 0);
-  cache.add_read_row("k", first, cache.version());
+  cache.put_unless_stale("k", first, cache.write_version());
   write(cache, "k", second);
   CHECK(read(cache, "k") == second);
   erase(cache, "k");
@@ -65,7 +65,7 @@ TEST_CASE("a large row is cached only once it has been read", "[row_cache]") {
 
 TEST_CASE("rows with a skipped prefix take no room", "[row_cache]") {
   RowCache cache(kRoom, {}, "xy");
-  cache.add_read_row("x1", "1", cache.version());
+  cache.put_unless_stale("x1", "1", cache.write_version());
   write(cache, "y1", "2");
   CHECK(cache.size_bytes() == 0);
   write(cache, "ax", "3");
@@ -79,18 +79,18 @@ TEST_CASE("of what was erased nothing is known, until it is there again", "[row_
   write(cache, "k", "1");
   erase(cache, "k");
   CHECK(read(cache, "k") == "(unknown)");
-  cache.add_read_row("k", "2", cache.version());
+  cache.put_unless_stale("k", "2", cache.write_version());
   CHECK(read(cache, "k") == "2");
 }
 
 TEST_CASE("a read that began before a write keeps nothing", "[row_cache]") {
   RowCache cache(kRoom);
-  const std::uint64_t version = cache.version();
+  const std::uint64_t version = cache.write_version();
   write(cache, "k", "new");
-  cache.add_read_row("k", "old", version);
+  cache.put_unless_stale("k", "old", version);
   CHECK(read(cache, "k") == "new");
   erase(cache, "k");
-  cache.add_read_row("k", "new", version + 1);
+  cache.put_unless_stale("k", "new", version + 1);
   CHECK(read(cache, "k") == "(unknown)");
 }
 
@@ -99,7 +99,7 @@ TEST_CASE("a row too large to keep is not mistaken for the one before", "[row_ca
   write(cache, "k", "small");
   write(cache, "k", std::string(kRoom / 256, 'x'));
   CHECK(read(cache, "k") == "(unknown)");
-  cache.add_read_row("k", std::string(kRoom / 256, 'x'), cache.version());
+  cache.put_unless_stale("k", std::string(kRoom / 256, 'x'), cache.write_version());
   CHECK(read(cache, "k") == "(unknown)");
 }
 
@@ -109,7 +109,7 @@ TEST_CASE("memory is bounded, and what is asked for stays", "[row_cache]") {
   const std::string value(300, 'v');
   std::size_t most_bytes = 0;
   for (int i = 0; i < 200'000; ++i) {
-    cache.add_read_row("key " + std::to_string(i), value, cache.version());
+    cache.put_unless_stale("key " + std::to_string(i), value, cache.write_version());
     if (i % 100 == 0) CHECK(read(cache, "asked for") == "1");
     most_bytes = std::max(most_bytes, cache.size_bytes());
   }
@@ -125,7 +125,8 @@ TEST_CASE("what was erased does not come back when tables go", "[row_cache]") {
   int i = 0;
   const auto fill = [&](int count) {
     for (const int end = i + count; i < end; ++i) {
-      cache.add_read_row("key " + std::to_string(i), std::string(300, 'v'), cache.version());
+      cache.put_unless_stale("key " + std::to_string(i), std::string(300, 'v'),
+                             cache.write_version());
     }
   };
   fill(12'000);  // its table is the old one by now, or nearly
@@ -141,7 +142,8 @@ TEST_CASE("a smaller limit holds at once, and a larger one lets rows in again", 
   RowCache cache(kRoom);
   const auto fill = [&] {
     for (int i = 0; i < 20'000; ++i) {
-      cache.add_read_row("key " + std::to_string(i), std::string(300, 'v'), cache.version());
+      cache.put_unless_stale("key " + std::to_string(i), std::string(300, 'v'),
+                             cache.write_version());
     }
   };
   fill();
@@ -161,7 +163,8 @@ TEST_CASE("other rows never displace the kept one", "[row_cache]") {
   RowCache cache(kRoom, "kept");
   write(cache, "kept", "1");
   write(cache, "other", "2");
-  for (int i = 0; i < 60'000; ++i) cache.add_read_row(std::to_string(i), std::string(300, 'v'), 2);
+  for (int i = 0; i < 60'000; ++i)
+    cache.put_unless_stale(std::to_string(i), std::string(300, 'v'), 2);
   CHECK(read(cache, "kept") == "1");
   CHECK(read(cache, "other") == "(unknown)");
   erase(cache, "kept");
@@ -169,7 +172,7 @@ TEST_CASE("other rows never displace the kept one", "[row_cache]") {
 }
 
 TEST_CASE("cached rows behave like a map", "[row_cache]") {
-  CachedRows rows;
+  CompactRowTable rows;
   std::map<std::string, std::string> expected;
   std::mt19937 random(7);
   int wrong = 0;
@@ -194,7 +197,7 @@ TEST_CASE("cached rows behave like a map", "[row_cache]") {
 TEST_CASE("without room nothing is kept", "[row_cache]") {
   RowCache cache(0);
   write(cache, "k", "1");
-  cache.add_read_row("k", "1", cache.version());
+  cache.put_unless_stale("k", "1", cache.write_version());
   CHECK(read(cache, "k") == "(unknown)");
   CHECK(cache.size_bytes() == 0);
 }
@@ -216,13 +219,13 @@ TEST_CASE("readers beside a writer never see what is over", "[row_cache][threads
       if (cache.get(key, value)) {
         ++hits;
       } else {
-        const std::uint64_t version = cache.version();
+        const std::uint64_t version = cache.write_version();
         {
           const std::lock_guard lock(below_mutex);
           value = std::to_string(below[at]);
         }
         std::this_thread::yield();
-        cache.add_read_row(key, value, version);
+        cache.put_unless_stale(key, value, version);
       }
       if (std::stoull(value) < expected) ++stale;
     }
@@ -236,9 +239,10 @@ TEST_CASE("readers beside a writer never see what is over", "[row_cache][threads
       below[at] = number;
     }
     if (number % 3 == 0) {
-      rows.at(std::to_string(at)).erase();  // as if forgotten: the next read asks below
+      rows.find_or_add_tombstone(std::to_string(at))
+          .mark_deleted();  // as if forgotten: the next read asks below
     } else {
-      rows.at(std::to_string(at)).set(std::to_string(number));
+      rows.find_or_add_tombstone(std::to_string(at)).set_value(std::to_string(number));
     }
     cache.on_rows_written(rows);
     done[at] = number;
@@ -253,9 +257,10 @@ TEST_CASE("readers beside a writer never see what is over", "[row_cache][threads
 TEST_CASE("a row cache admits all cheap rows until it is full, and then one in eight", "[store]") {
   RowCache cache(1 << 20);
   const auto admitted_after = [&](int rows) {
-    for (int i = 0; i < rows; ++i) cache.add_read_row(std::to_string(i), "value", cache.version());
+    for (int i = 0; i < rows; ++i)
+      cache.put_unless_stale(std::to_string(i), "value", cache.write_version());
     int count = 0;
-    for (int i = 0; i < 8000; ++i) count += cache.admits_row_read_from_memory() ? 1 : 0;
+    for (int i = 0; i < 8000; ++i) count += cache.should_cache_memory_hit() ? 1 : 0;
     return count;
   };
   CHECK(admitted_after(5'000) == 8000);

@@ -27,7 +27,7 @@ struct TwoShards {
     REQUIRE(opened);
     store = *std::move(opened);
     store->start(listener);
-    REQUIRE(store->open_groups(groups_of(founding_map(2))));
+    REQUIRE(store->open_groups(groups_of(initial_shard_map(2))));
     for (const GroupId shard : {kFirst, kSecond}) {
       auto found = store->restore(shard, machines.emplace_back());
       REQUIRE(found);
@@ -56,7 +56,7 @@ struct TwoShards {
     Lookup lookup = Lookup::kFailed;
     read_disk(*store, shard, [&](const OrderedMap& map) {
       std::string row;
-      value_key(DatabaseStates::initial_number(database), slot_of(key), key, row);
+      build_value_row_key(DatabaseStates::initial_storage_number(database), slot_of(key), key, row);
       const auto found = [&](std::string_view, std::string_view) {
         return lookup = Lookup::kFound, false;
       };
@@ -67,7 +67,7 @@ struct TwoShards {
   }
 
   Listener listener;
-  std::deque<KeyValueMachine> machines;
+  std::deque<KeyValueStateMachine> machines;
   std::vector<raft::Restored> restored;
   std::unique_ptr<Store> store;
 };
@@ -75,10 +75,10 @@ struct TwoShards {
 }  // namespace
 
 TEST_CASE("every slot belongs to the shard whose range contains it") {
-  const RoutingTable routing(founding_map(GENERATE(1U, 2U, 3U, 12U, 31U, 32U)));
+  const RoutingTable routing(initial_shard_map(GENERATE(1U, 2U, 3U, 12U, 31U, 32U)));
   std::uint32_t next = 0;
   for (const GroupId shard : routing.shards()) {
-    const SlotRange range = routing.find(shard)->slots.at(0);
+    const SlotRange range = routing.find_group(shard)->slots.at(0);
     CHECK(range.first == next);
     CHECK((routing.shard_of(0, range.first) == shard && routing.shard_of(0, range.last) == shard));
     next = range.last + 1U;
@@ -87,13 +87,13 @@ TEST_CASE("every slot belongs to the shard whose range contains it") {
 }
 
 TEST_CASE("requests follow the map, whatever the numbers of its groups are") {
-  ShardMap map = founding_map(2);
+  ShardMap map = initial_shard_map(2);
   map.shards = {{.id = {9}, .slots = {{0, 9}, {20, 16383}}, .databases = {2}},
                 {.id = {40}, .slots = {{10, 19}}, .databases = {1}}};
   const RoutingTable routing(*codec::decode_shard_map(codec::encode(map)));
   CHECK((routing.shard_of(0, 9) == GroupId{9} && routing.shard_of(0, 20) == GroupId{9}));
   CHECK((routing.shard_of(0, 10) == GroupId{40} && routing.shard_of(1, 0) == GroupId{40}));
-  CHECK(routing.databases() == 3);
+  CHECK(routing.database_count() == 3);
 }
 
 TEST_CASE("each shard has its own log, term and rows after a restart", "[store]") {

@@ -78,7 +78,7 @@ Sent take(Store& store, std::size_t chunk_size_bytes, GroupId group = kData) {
   for (bool last = false; !last;) {
     auto rows = (*reader)->read(after, chunk_size_bytes);
     REQUIRE(rows);
-    last = rows->last;
+    last = rows->is_last_chunk;
     after = rows->last_key;
     sent.chunks.push_back(std::move(rows->rows));
   }
@@ -216,7 +216,7 @@ TEST_CASE("a snapshot holds the state as of one entry, whatever comes after", "[
     CHECK(left.empty());
     CHECK(chunk->last_key == key);
     after = chunk->last_key;
-    last = chunk->last;
+    last = chunk->is_last_chunk;
   }
   CHECK(rows == built->row_count);
   CHECK(checksum == built->checksum);
@@ -239,7 +239,7 @@ TEST_CASE("a snapshot as of the same entry is not built twice; a newer one repla
   REQUIRE(build(*node));
   CHECK(node->newest_snapshot(kData)->snapshot.last_included_index == Index{20});
   CHECK_FALSE(open_reader(*node, Index{10}));  // but whoever reads it goes on
-  CHECK((*reader)->read("", 1 << 20)->last);
+  CHECK((*reader)->read("", 1 << 20)->is_last_chunk);
   CHECK(files_below(disk, "/snapshots/1-00000000000000000010/") > 0);
   *reader = nullptr;
   CHECK(files_below(disk, "/snapshots/1-00000000000000000010/") == 0);
@@ -294,7 +294,7 @@ TEST_CASE("a snapshot is built beside one of the same entry that is removed and 
           "[store][snapshot]") {
   const TemporaryDir dir;
   Listener listener;
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   {
     auto store = Store::open(options_for(dir / "data"));
     REQUIRE((store && (*store)->restore(kData, machine)));
@@ -341,7 +341,7 @@ TEST_CASE("a kept snapshot that lost rows can't be read to its end", "[store][sn
       const auto rows = (*reader)->read(after, chunk_size_bytes);
       if (!rows) return rows.error().text;
       keys.push_back(after = rows->last_key);
-      if (rows->last) return std::string();
+      if (rows->is_last_chunk) return std::string();
       if (keys.size() == again_at) after = keys[again_at / 2];  // as after a broken connection
     }
   };
@@ -413,7 +413,7 @@ TEST_CASE("many cuts wait as one piece of work for the disk, and a build not beh
 TEST_CASE("the newest snapshot is there after a restart, and litter is not", "[store][snapshot]") {
   const TemporaryDir dir;
   Listener listener;
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   SnapshotMetadata built;
   {
     auto store = Store::open(options_for(dir / "data"));
@@ -549,7 +549,7 @@ TEST_CASE("snapshots one after the other, with restarts between", "[store][snaps
     CHECK(again.metadata.snapshot == sent.metadata.snapshot);
   }
   const auto families = families_on(disk);
-  CHECK(families.size() == store_detail::kFamilyNames.size());
+  CHECK(families.size() == store_detail::kColumnFamilyNames.size());
 }
 
 TEST_CASE("rows that are wrong, missing or out of order are refused", "[store][snapshot]") {
@@ -637,7 +637,7 @@ TEST_CASE("readers beside an install see the old state or the new one", "[store]
   const Sent first = snapshot_of_leader(50);
   const Sent second = snapshot_of_leader(60);
   Listener listener;
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   auto store = Store::open(options_for(dir / "data"));
   REQUIRE(store);
   REQUIRE((*store)->restore(kData, machine));
@@ -741,7 +741,7 @@ void check_after(MemoryDisk& disk, const Life& life) {
   CHECK(files_below(disk, "/snapshots/building-") == 0);
   CHECK(files_below(disk, "/snapshots/removing-") == 0);
   const auto families = families_on(disk);
-  CHECK(families.size() == store_detail::kFamilyNames.size());
+  CHECK(families.size() == store_detail::kColumnFamilyNames.size());
   const auto kept = node->newest_snapshot(kData);
   if (life.built) CHECK(kept);
   if (kept) {

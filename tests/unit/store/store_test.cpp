@@ -75,7 +75,7 @@ TEST_CASE("the cluster id is kept", "[store]") {
     Node node(disk);
     node->set_cluster_id("0123456789abcdef0123456789abcdef");
     CHECK(node->identity().cluster_id == "0123456789abcdef0123456789abcdef");
-    REQUIRE(eventually([&] { return node->stats().syncs == 1; }));
+    REQUIRE(eventually([&] { return node->stats().wal_syncs == 1; }));
     MemoryDisk cut = disk.after_cut(0);
     CHECK(Node(cut)->identity() == node->identity());
   }
@@ -143,12 +143,12 @@ TEST_CASE("records of a newer version are refused by name", "[store]") {
     Node node(disk);
   }
   const auto env = disk.env();
-  const std::string newer{'\x08', static_cast<char>(kRecordVersion + 1)};
-  const std::string version = " has version " + std::to_string(kRecordVersion + 1);
+  const std::string newer{'\x08', static_cast<char>(kNewestRecordVersion + 1)};
+  const std::string version = " has version " + std::to_string(kNewestRecordVersion + 1);
   const auto restore_reason = [&](GroupId group) {
     const auto store = Store::open(options_for("/data", env.get()));
     REQUIRE(store);
-    KeyValueMachine machine;
+    KeyValueStateMachine machine;
     const auto restored = (*store)->restore(group, machine);
     return restored ? std::string() : restored.error().text;
   };
@@ -157,7 +157,7 @@ TEST_CASE("records of a newer version are refused by name", "[store]") {
     CHECK_THAT(reason(options_for("/data", env.get())),
                ContainsSubstring("NodeIdentity" + version +
                                  ", but this version of seshat supports only up to " +
-                                 std::to_string(kRecordVersion)));
+                                 std::to_string(kNewestRecordVersion)));
   }
   SECTION("hard state") {
     tamper(*env, store_detail::kDataState, "state", newer);
@@ -169,7 +169,7 @@ TEST_CASE("records of a newer version are refused by name", "[store]") {
                ContainsSubstring("VersionedLogEntry" + version));
   }
   SECTION("applied state") {
-    tamper(*env, store_detail::kDataKv, std::string(kDataStateKey), newer);
+    tamper(*env, store_detail::kDataKv, std::string(kMachineStateRowKey), newer);
     CHECK_THAT(restore_reason(kData), ContainsSubstring("MachineState" + version));
   }
 }
@@ -278,12 +278,12 @@ TEST_CASE("a log with a hole, or behind what was applied, is refused", "[store]"
   }
   SECTION("applied beyond the end") {
     bytes = codec::encode(MachineState{Index{3}, Term{1}});
-    tamper(*env, store_detail::kDataKv, std::string(kDataStateKey), bytes);
+    tamper(*env, store_detail::kDataKv, std::string(kMachineStateRowKey), bytes);
     expected = "has applied entry 3, but the log ends at 2";
   }
   SECTION("applied another entry") {
     bytes = codec::encode(MachineState{Index{2}, Term{5}});
-    tamper(*env, store_detail::kDataKv, std::string(kDataStateKey), bytes);
+    tamper(*env, store_detail::kDataKv, std::string(kMachineStateRowKey), bytes);
     expected = "applied another entry 2 than the log holds";
   }
   SECTION("a term above the saved one") {
@@ -293,7 +293,7 @@ TEST_CASE("a log with a hole, or behind what was applied, is refused", "[store]"
   }
   const auto store = Store::open(options_for("/data", env.get()));
   REQUIRE(store);
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   const auto restored = (*store)->restore(kData, machine);
   REQUIRE_FALSE(restored);
   CHECK_THAT(restored.error().text, ContainsSubstring(expected));
@@ -380,10 +380,10 @@ TEST_CASE("writes that gather during a sync share the next one, and nobody waits
   CHECK(slow.syncs >= 3);
   CHECK(slow.syncs <= 20);  // 500 writes
   const StoreStats stats = node->stats();
-  REQUIRE(stats.syncs > 0);
-  CHECK(stats.syncs <= stats.batches);
-  CHECK(stats.sync_times.count() >= stats.syncs);
-  CHECK(stats.sync_times.sum_us() >= stats.syncs * 190'000);
+  REQUIRE(stats.wal_syncs > 0);
+  CHECK(stats.wal_syncs <= stats.log_write_batches);
+  CHECK(stats.sync_times.count() >= stats.wal_syncs);
+  CHECK(stats.sync_times.sum_us() >= stats.wal_syncs * 190'000);
 }
 
 TEST_CASE("nothing waits for a disk that stands still", "[store]") {
@@ -402,7 +402,7 @@ TEST_CASE("nothing waits for a disk that stands still", "[store]") {
   for (std::uint64_t id = 2; id <= 100; ++id) node->append(kData, write(id, entries(1, id, id)));
   node->apply(kData, {entry(1, 2, set_operation("k", "w"))}, {});
   node->fetch(kData, raft::Fetch{NodeId{2}, Index{1}, 100, Index{1}});
-  node->read_from_disk(kData, DiskRead::kManyLookups, [](const OrderedMap&) {});
+  node->read_from_disk(kData, DiskReadKind::kManyLookups, [](const OrderedMap&) {});
   node->set_cluster_id("0123");
   std::string value;
   CHECK(node->cached(kData).get("nothing", value) == Lookup::kAbsent);
@@ -418,7 +418,7 @@ TEST_CASE("a slow entry delays neither the log nor another group", "[store]") {
   Gate gate;
   Node node(disk);
   node.data_machine.set_event_classes(KeyEventClasses{~0U});
-  node.data_machine.set_on_events([&](const auto&) { gate.pass(); });
+  node.data_machine.set_key_event_handler([&](const auto&) { gate.pass(); });
   const raft::Entry slow = entry(1, 1, set_operation("k", "v"));
   node.append(kData, write(1, {slow}));
   gate.close();
@@ -534,11 +534,11 @@ TEST_CASE("a large file that is done with leaves the disk a piece at a time", "[
 
 TEST_CASE("where space is short, files go at once", "[store]") {
   const auto files = store_detail::make_throttled_file_manager(*rocksdb::Env::Default());
-  store_detail::adjust_deletion_rate(
+  store_detail::adjust_file_deletion_rate(
       *files, DiskSpace(*rocksdb::Env::Default(), ".", /*reserve_bytes=*/1ULL << 60));
   CHECK(files->GetDeleteRateBytesPerSecond() == 0);
-  store_detail::adjust_deletion_rate(*files,
-                                     DiskSpace(*rocksdb::Env::Default(), ".", /*reserve_bytes=*/0));
+  store_detail::adjust_file_deletion_rate(
+      *files, DiskSpace(*rocksdb::Env::Default(), ".", /*reserve_bytes=*/0));
   CHECK(files->GetDeleteRateBytesPerSecond() == store_detail::kFileDeletionBytesPerSecond);
 }
 
@@ -682,7 +682,7 @@ TEST_CASE("work for the disk that was queued is done before the store is gone", 
   {
     Node node(disk);
     for (int i = 0; i < 50; ++i)
-      node->read_from_disk(kData, DiskRead::kManyLookups, [&](const OrderedMap&) { ++done; });
+      node->read_from_disk(kData, DiskReadKind::kManyLookups, [&](const OrderedMap&) { ++done; });
     for (std::uint64_t id = 1; id <= 50; ++id) {
       node->append(kData, write(id, entries(1, id, id)));
     }
@@ -719,7 +719,7 @@ TEST_CASE("a frozen map is the state after one entry, although others are being 
   REQUIRE(eventually([&] { return count() == kMaps; }));
   for (const std::shared_ptr<const OrderedMap>& map : frozen) {
     REQUIRE(map != nullptr);
-    const auto state = detail::read_state(*map, kDataStateKey);
+    const auto state = detail::read_machine_state(*map, kMachineStateRowKey);
     REQUIRE(state);
     const std::uint64_t applied = state->applied_index.value;
     std::uint64_t rows = 0;
@@ -728,7 +728,7 @@ TEST_CASE("a frozen map is the state after one entry, although others are being 
     const std::string to(1, kValuePrefix + 1);
     CHECK(map->scan(from, to, [&](std::string_view row, std::string_view record) {
       StoredValue value;
-      const std::uint64_t key = std::stoull(std::string(row.substr(kValueKeyHeadBytes)));
+      const std::uint64_t key = std::stoull(std::string(row.substr(kValueKeyHeaderBytes)));
       is_right = is_right && decode_value_row(record, value) == Lookup::kFound &&
                  value.data == std::to_string(applied - (applied - key) % kKeys);
       ++rows;
@@ -767,7 +767,7 @@ TEST_CASE("the sequence number never goes back over restarts", "[store]") {
     const auto open = [&](auto* opened) {
       return rocksdb::DB::Open(db_options, "/db", fixed_families(options), &handles, opened);
     };
-    REQUIRE(store_detail::open_into(db, open).ok());
+    REQUIRE(store_detail::open_into_unique_ptr(db, open).ok());
     CHECK(db->GetLatestSequenceNumber() == last);
     // Lives without writes, with deletes alone, with flushes and compactions, and with an empty WAL.
     auto* family = handles[store_detail::kDataLog];

@@ -15,7 +15,7 @@ namespace {
 using Option = rocksdb::WalFilter::WalProcessingOption;
 
 // What `continuity` says of a record of `count` changes from `sequence` on.
-Option found(WalContinuity& continuity, std::uint64_t sequence, int count = 1) {
+Option found(WalGapDetector& continuity, std::uint64_t sequence, int count = 1) {
   rocksdb::WriteBatch batch;
   for (int i = 0; i < count; ++i) REQUIRE(batch.Put(std::to_string(i), "v").ok());
   std::string bytes = batch.Data();
@@ -25,7 +25,7 @@ Option found(WalContinuity& continuity, std::uint64_t sequence, int count = 1) {
 }
 
 TEST_CASE("a replay ends at the first record that does not join the one before") {
-  WalContinuity continuity(WalContinuity::Mode::kReplay);
+  WalGapDetector continuity(WalGapDetector::Mode::kReplay);
   CHECK(found(continuity, 100, 3) == Option::kContinueProcessing);
   CHECK(found(continuity, 103) == Option::kContinueProcessing);
   CHECK(found(continuity, 105) == Option::kStopReplay);
@@ -36,16 +36,16 @@ TEST_CASE("a replay ends at the first record that does not join the one before")
 }
 
 TEST_CASE("a replay doesn't begin at a record that does not join the tables") {
-  WalContinuity joins(WalContinuity::Mode::kReplay);
-  joins.expect_start_after(99);
+  WalGapDetector joins(WalGapDetector::Mode::kReplay);
+  joins.set_flushed_sequence(99);
   CHECK(found(joins, 100) == Option::kContinueProcessing);
   CHECK_FALSE(joins.has_gap());
-  WalContinuity overlaps(WalContinuity::Mode::kReplay);
-  overlaps.expect_start_after(99);
+  WalGapDetector overlaps(WalGapDetector::Mode::kReplay);
+  overlaps.set_flushed_sequence(99);
   CHECK(found(overlaps, 90, 20) == Option::kContinueProcessing);
   CHECK(found(overlaps, 110) == Option::kContinueProcessing);
-  WalContinuity gap(WalContinuity::Mode::kReplay);
-  gap.expect_start_after(99);
+  WalGapDetector gap(WalGapDetector::Mode::kReplay);
+  gap.set_flushed_sequence(99);
   CHECK(found(gap, 101) == Option::kStopReplay);
   CHECK(found(gap, 102) == Option::kStopReplay);
   CHECK(gap.has_gap());

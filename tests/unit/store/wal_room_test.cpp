@@ -156,7 +156,7 @@ TEST_CASE("RocksDB finds its records in front of the room after a kill and a pow
     options.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;
     std::unique_ptr<rocksdb::DB> db;
     const auto open = [&](auto* opened) { return rocksdb::DB::Open(options, "/db", opened); };
-    REQUIRE(store_detail::open_into(db, open).ok());
+    REQUIRE(store_detail::open_into_unique_ptr(db, open).ok());
     std::unique_ptr<rocksdb::FSDirectory> root;
     REQUIRE(on.NewDirectory("/", {}, &root, nullptr).ok());
     REQUIRE(root->Fsync({}, nullptr).ok());

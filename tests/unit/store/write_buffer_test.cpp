@@ -22,13 +22,13 @@ namespace {
 RowTable changes(std::vector<std::pair<std::string, std::optional<std::string>>> list) {
   RowTable result;
   for (auto& [key, value] : list) {
-    RowTable::Row& row = result.at(key);
-    if (value) row.set(*value);
+    RowTable::Row& row = result.find_or_add_tombstone(key);
+    if (value) row.set_value(*value);
   }
   return result;
 }
 
-std::string read(const StoreBuffer& buffer, const std::string& key) {
+std::string read(const WriteBehindBuffer& buffer, const std::string& key) {
   std::string value;
   const std::optional<Lookup> lookup = buffer.get(key, value);
   if (!lookup) return "(below)";
@@ -63,7 +63,7 @@ std::string after_kill(MemoryDisk& disk, const std::string& key) {
   const auto env = killed.env();
   auto store = Store::open(options_for("/data", env.get()));
   REQUIRE(store);
-  KeyValueMachine machine;
+  KeyValueStateMachine machine;
   const auto restored = (*store)->restore(kData, machine);
   REQUIRE(restored);
   return value_of((*store)->cached(kData), key) + " at " +
@@ -74,12 +74,12 @@ std::string after_kill(MemoryDisk& disk, const std::string& key) {
 }  // namespace
 
 TEST_CASE("a buffer knows what changed last, and what it does not know", "[store][buffer]") {
-  StoreBuffer buffer;
+  WriteBehindBuffer buffer;
   CHECK(read(buffer, "a") == "(below)");
   auto first = changes({{"a", "1"}, {"b", "2"}});
-  buffer.merge(first, Index{2});
+  buffer.merge_changes(first, Index{2});
   auto second = changes({{"a", std::nullopt}, {"c", "3"}});
-  buffer.merge(second, Index{4});
+  buffer.merge_changes(second, Index{4});
   CHECK(read(buffer, "a") == "(erased)");
   CHECK(read(buffer, "b") == "2");
   CHECK(read(buffer, "c") == "3");
@@ -87,61 +87,61 @@ TEST_CASE("a buffer knows what changed last, and what it does not know", "[store
 }
 
 TEST_CASE("what is frozen is read until something newer is, or it is written", "[store][buffer]") {
-  StoreBuffer buffer;
-  CHECK_FALSE(buffer.freeze());
+  WriteBehindBuffer buffer;
+  CHECK_FALSE(buffer.freeze_active_rows());
   auto first = changes({{"a", "1"}, {"b", "1"}});
-  buffer.merge(first, Index{2});
-  const auto frozen = buffer.freeze();
+  buffer.merge_changes(first, Index{2});
+  const auto frozen = buffer.freeze_active_rows();
   REQUIRE(frozen);
-  CHECK(frozen->last == Index{2});
+  CHECK(frozen->last_index == Index{2});
   CHECK(frozen->rows->size() == 2);
-  CHECK(buffer.size_bytes() == 0);
+  CHECK(buffer.active_bytes() == 0);
   auto second = changes({{"a", "2"}});
-  buffer.merge(second, Index{3});
+  buffer.merge_changes(second, Index{3});
   CHECK(read(buffer, "a") == "2");
   CHECK(read(buffer, "b") == "1");
-  CHECK_FALSE(buffer.freeze());  // the first is not written
-  buffer.release_frozen();
+  CHECK_FALSE(buffer.freeze_active_rows());  // the first is not written
+  buffer.release_frozen_rows();
   CHECK(read(buffer, "b") == "(below)");
   CHECK(read(buffer, "a") == "2");
-  const auto next = buffer.freeze();
+  const auto next = buffer.freeze_active_rows();
   REQUIRE(next);
-  CHECK(next->last == Index{3});
+  CHECK(next->last_index == Index{3});
   CHECK(next->rows->size() == 1);
 }
 
 TEST_CASE("the size of a buffer follows what it holds", "[store][buffer]") {
-  StoreBuffer buffer;
+  WriteBehindBuffer buffer;
   auto first = changes({{"a", std::string(1000, 'x')}});
-  buffer.merge(first, Index{1});
-  const std::size_t large = buffer.size_bytes();
+  buffer.merge_changes(first, Index{1});
+  const std::size_t large = buffer.active_bytes();
   CHECK(large > 1000);
   for (std::uint64_t i = 2; i < 100; ++i) {
     auto again = changes({{"a", std::string(1000, 'y')}});
-    buffer.merge(again, Index{i});
+    buffer.merge_changes(again, Index{i});
   }
-  CHECK(buffer.size_bytes() == large);
+  CHECK(buffer.active_bytes() == large);
   auto shorter = changes({{"a", "z"}});
-  buffer.merge(shorter, Index{100});
-  CHECK(buffer.size_bytes() == large - RowTable::rounded_size(1001) + 2);
+  buffer.merge_changes(shorter, Index{100});
+  CHECK(buffer.active_bytes() == large - RowTable::rounded_allocation_size(1001) + 2);
 }
 
 TEST_CASE("the memory of what was written serves what follows, until writes pause or get few",
           "[store][buffer]") {
-  StoreBuffer buffer;
+  WriteBehindBuffer buffer;
   std::uint64_t last = 0;
   const auto merge = [&](int rows) {
     RowTable some;
-    for (int i = 0; i < rows; ++i) some.at(std::to_string(i)).set("value");
-    buffer.merge(some, Index{++last});
+    for (int i = 0; i < rows; ++i) some.find_or_add_tombstone(std::to_string(i)).set_value("value");
+    buffer.merge_changes(some, Index{++last});
   };
   // What the rows that are frozen have memory for, once they are written; `next` rows came meanwhile.
   const auto write = [&](int next) {
-    const auto frozen = buffer.freeze();
+    const auto frozen = buffer.freeze_active_rows();
     REQUIRE(frozen);
     const std::size_t capacity = frozen->rows->capacity();
     if (next > 0) merge(next);
-    buffer.release_frozen();
+    buffer.release_frozen_rows();
     return capacity;
   };
   merge(1000);
@@ -174,7 +174,7 @@ TEST_CASE("what is applied is read at once, and reaches the disk with the index 
   CHECK(after_kill(disk, "a") == "(none) at 0 of 3");  // the log has it all
 
   node->cut_log(kData, Index{1});
-  CHECK(node->stats().log_cuts == 0);  // it waits until what it cuts off is written
+  CHECK(node->stats().log_compactions == 0);  // it waits until what it cuts off is written
   REQUIRE(write_out(node));
   REQUIRE(node.listener.wait_cuts(kData, 1));
   CHECK(after_kill(disk, "a") == "2 at 2 of 3");

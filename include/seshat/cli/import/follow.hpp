@@ -2,7 +2,7 @@
 // seshat/cli/import/follow.hpp - `seshat import --follow`: copies a running server, and applies its writes.
 //
 //   each master ──> ReplicaLink ──> its RDB file: checked, and then written ──┬──> ImportTarget
-//                               └─> its writes: replay_of() ──────────────────┘
+//                               └─> its writes: choose_replay_action() ──────────────────┘
 //
 // The only durable state is the import mark (a progress record) in each shard. After a broken
 // connection, a failover or a restart, the masters resume from the offsets in the marks. If one
@@ -49,37 +49,38 @@ class ContinuousImport {
 
   // Copies all keys and then applies the source's writes until the import ends. Returns kDone if
   // `seshat import --finish` ended it.
-  [[nodiscard]] Answer run() {
-    Answer next = begin();
-    while (next.code != kRefused) {
-      if (next.code == kNotReachable) {
-        report_progress("waiting", next.problem);
+  [[nodiscard]] CommandOutcome run() {
+    CommandOutcome next = start_or_take_over();
+    while (next.exit_code != kRefused) {
+      if (next.exit_code == kNotReachable) {
+        report_progress("waiting", next.error_message);
         std::this_thread::sleep_for(kMaxRetryDelay);
       }
-      if (next.code == kInProgress && !next.problem.empty())
-        err_ << "seshat: " << next.problem << "; copying all keys again\n";
-      next = next.code == kDone ? follow_writes() : copy_all_keys();
+      if (next.exit_code == kInProgress && !next.error_message.empty())
+        err_ << "seshat: " << next.error_message << "; copying all keys again\n";
+      next = next.exit_code == kDone ? follow_writes() : copy_all_keys();
     }
     if (!target_.take_conflict_flag() && !was_import_taken_over_) return next;
-    if (const auto read = target_.read_progress_records(); !read) return refusal(read.error().text);
+    if (const auto read = target_.reload_progress_records(); !read)
+      return refused_outcome(read.error().text);
     if (target_.importing_shard_count() < target_.shards().size()) return {kDone};
     if (std::ranges::any_of(target_.shards(), [](const auto& shard) {
           return shard.progress_text.starts_with("failed");
         }))
-      return refusal("a write has failed; run the command again for a new copy");
-    return refusal("another `seshat import --follow` has taken over");
+      return refused_outcome("a write has failed; run the command again for a new copy");
+    return refused_outcome("another `seshat import --follow` has taken over");
   }
 
  private:
   static constexpr std::chrono::milliseconds kPollInterval{5};
   // The replication lag from which the import reports "catching up" instead of "in sync".
-  static constexpr std::uint64_t kMaxLagBytes = 2 << 20;
+  static constexpr std::uint64_t kMaxInSyncLagBytes = 2 << 20;
 
   // Converts `result` to an exit code with an error text.
-  [[nodiscard]] static Answer answer_of(const Result<void>& result) {
-    return result ? Answer{kDone} : refusal(result.error().text);
+  [[nodiscard]] static CommandOutcome to_outcome(const Result<void>& result) {
+    return result ? CommandOutcome{kDone} : refused_outcome(result.error().text);
   }
-  [[nodiscard]] bool has_import_begun() const {
+  [[nodiscard]] bool are_all_shards_importing() const {
     return target_.importing_shard_count() == target_.shards().size();
   }
   [[nodiscard]] Result<void> require_empty_target() {
@@ -88,105 +89,114 @@ class ContinuousImport {
         "After a rehearsal, delete its keys. If other programs use the cluster, name an empty "
         "database: --into HOST:PORT/3");
   }
-  [[nodiscard]] Result<std::vector<Master>> masters() { return source_.masters(stream_positions_); }
+  [[nodiscard]] Result<std::vector<MasterConnection>> discover_masters() {
+    return source_.connect_to_masters(replication_positions_);
+  }
 
   // Starts a new import, or takes over an unfinished import that is recorded in the cluster. The
   // takeover is retried on a conflict, because the last batch of a killed importer may still
   // arrive.
-  [[nodiscard]] Answer begin() {
-    if (Result<void> opened = target_.open(); !opened) return answer_of(opened);
-    if (Result<void> empty = has_import_begun() ? Result<void>() : require_empty_target(); !empty)
-      return answer_of(empty);
-    if (has_import_begun() && !options_.force)
-      stream_positions_ = target_.shards().front().progress.positions;
-    if (const auto found = masters(); !found) return refusal(found.error().text);
-    if (!has_import_begun()) return {kInProgress};
-    for (Result<void> taken; !(taken = target_.set_progress_records(std::nullopt));) {
-      if (!target_.take_conflict_flag()) return answer_of(taken);
-      if (const auto read = target_.read_progress_records(); !read)
-        return refusal(read.error().text);
-      if (!has_import_begun()) return refusal("the import has just been finished");
+  [[nodiscard]] CommandOutcome start_or_take_over() {
+    if (Result<void> opened = target_.open(); !opened) return to_outcome(opened);
+    if (Result<void> empty = are_all_shards_importing() ? Result<void>() : require_empty_target();
+        !empty)
+      return to_outcome(empty);
+    if (are_all_shards_importing() && !options_.force)
+      replication_positions_ = target_.shards().front().progress.positions;
+    if (const auto found = discover_masters(); !found) return refused_outcome(found.error().text);
+    if (!are_all_shards_importing()) return {kInProgress};
+    for (Result<void> taken; !(taken = target_.write_progress_records(std::nullopt));) {
+      if (!target_.take_conflict_flag()) return to_outcome(taken);
+      if (const auto read = target_.reload_progress_records(); !read)
+        return refused_outcome(read.error().text);
+      if (!are_all_shards_importing()) return refused_outcome("the import has just been finished");
     }
     if (options_.force) return {kInProgress};
-    stream_positions_ = target_.shards().front().progress.positions;
+    replication_positions_ = target_.shards().front().progress.positions;
     for (const ImportTarget::Shard& shard : target_.shards()) {
       if (!shard.progress.is_copy_complete ||
-          shard.progress.positions.size() != stream_positions_.size())
+          shard.progress.positions.size() != replication_positions_.size())
         return {kInProgress, "the earlier copy is not complete"};
-      for (std::size_t i = 0; i < stream_positions_.size(); ++i)
-        stream_positions_[i] = std::ranges::min(stream_positions_[i], shard.progress.positions[i],
-                                                {}, &StreamPosition::offset);
+      for (std::size_t i = 0; i < replication_positions_.size(); ++i)
+        replication_positions_[i] =
+            std::ranges::min(replication_positions_[i], shard.progress.positions[i], {},
+                             &ReplicationPosition::offset);
     }
-    replica_links_.resize(stream_positions_.size());
+    replica_links_.resize(replication_positions_.size());
     return {kDone};
   }
 
   // ---- Copying
 
-  [[nodiscard]] Answer copy_all_keys() {
+  [[nodiscard]] CommandOutcome copy_all_keys() {
     replica_links_.clear();
-    if (Answer ownership = check_import_ownership(); ownership.code != kDone) return ownership;
-    Result<std::vector<Master>> found = masters();
+    if (CommandOutcome ownership = check_import_ownership(); ownership.exit_code != kDone)
+      return ownership;
+    Result<std::vector<MasterConnection>> found = discover_masters();
     if (!found) return {kNotReachable, found.error().text};
     std::string slots;
-    for (const Master& master : *found) slots += master.keyspace_id;
-    if (std::exchange(slot_fingerprint_, slots) != slots && earliest_full_copy_at_ != Deadline{})
-      (void)schedule_copy_after_slot_move();
+    for (const MasterConnection& master : *found) slots += master.keyspace_id;
+    if (std::exchange(slot_map_fingerprint_, slots) != slots &&
+        earliest_full_copy_at_ != Deadline{})
+      (void)schedule_delayed_full_copy();
     if (SteadyClock::now() < earliest_full_copy_at_)
       return {kNotReachable, "slots must stay in place for ten seconds"};
     has_skipped_keys_ = false;
-    for (Master& master : *found) {
+    for (MasterConnection& master : *found) {
       warn_if_backlog_is_small(master);
-      const StreamPosition from{master.keyspace_id};
+      const ReplicationPosition from{master.keyspace_id};
       replica_links_.push_back(std::make_unique<ReplicaLink>(std::move(master), from));
     }
     ImportProgress progress;
-    if (Answer received = await_dumps(progress.positions); received.code != kDone) return received;
+    if (CommandOutcome received = wait_for_rdb_files(progress.positions);
+        received.exit_code != kDone)
+      return received;
     backup::RecordStats contents;
-    Result<void> done = read_dumps("checking", [&](const backup::Record& record) {
+    Result<void> done = for_each_rdb_record("checking", [&](const backup::Record& record) {
       add_to_record_stats(record, contents);
       return Result<void>();
     });
-    if (done) done = target_.cluster().prepare(contents);
-    if (done && !has_import_begun()) done = require_empty_target();
-    if (!done) return refusal(done.error().text + "; nothing was written");
-    const bool is_recopy = has_import_begun();
-    done = target_.set_progress_records(progress);
+    if (done) done = target_.cluster().check_can_restore(contents);
+    if (done && !are_all_shards_importing()) done = require_empty_target();
+    if (!done) return refused_outcome(done.error().text + "; nothing was written");
+    const bool is_recopy = are_all_shards_importing();
+    done = target_.write_progress_records(progress);
     if (done && !is_recopy) done = target_.check_shard_map_unchanged();
     if (done && is_recopy) done = run_function_command({"FUNCTION", "FLUSH"});
-    if (done) done = write({"FLUSHALL"}, 0);
+    if (done) done = write_to_target({"FLUSHALL"}, 0);
     if (done)
-      done = read_dumps("copying", [this](const backup::Record& record) { return write(record); });
+      done = for_each_rdb_record(
+          "copying", [this](const backup::Record& record) { return write_to_target(record); });
     if (done) done = target_.flush();
     progress.is_copy_complete = true;
     progress.has_skipped_data = has_skipped_keys_;
-    if (done) done = target_.set_progress_records(progress);
-    for (const auto& link : replica_links_) link->dump() = {};
-    stream_positions_ = progress.positions;
+    if (done) done = target_.write_progress_records(progress);
+    for (const auto& link : replica_links_) link->rdb_file() = {};
+    replication_positions_ = progress.positions;
     master_offsets_.clear();
-    if (done) report_progress("copied", count_text(contents.key_count) + " keys");
-    return answer_of(done);
+    if (done) report_progress("copied", format_with_commas(contents.key_count) + " keys");
+    return to_outcome(done);
   }
 
   // Schedules a new copy of all keys in ten seconds, because slots have moved in the source
   // cluster. The delay lets the slot migration finish first. Otherwise each moved slot could cause
   // another copy, for which every master must write an RDB file.
-  [[nodiscard]] Answer schedule_copy_after_slot_move() {
-    earliest_full_copy_at_ = deadline_in_ms(10'000);
+  [[nodiscard]] CommandOutcome schedule_delayed_full_copy() {
+    earliest_full_copy_at_ = deadline_after_ms(10'000);
     return {kInProgress, "slots have moved"};
   }
 
-  void warn_if_backlog_is_small(const Master& master) {
+  void warn_if_backlog_is_small(const MasterConnection& master) {
     const std::uint64_t size_bytes = master.info_number("repl_backlog_size");
     if (size_bytes >= 64 << 20) return;
-    warn_once(master.name() + " keeps only " + size_text(size_bytes) +
+    warn_once(master.address_text() + " keeps only " + size_text(size_bytes) +
               " of writes, so an interruption may need a new copy. To avoid that: CONFIG SET "
               "repl-backlog-size 256mb");
   }
 
   // Waits until every master has sent its RDB file. Sets `starts` to the positions at which their
   // replication streams begin.
-  [[nodiscard]] Answer await_dumps(std::vector<StreamPosition>& starts) {
+  [[nodiscard]] CommandOutcome wait_for_rdb_files(std::vector<ReplicationPosition>& starts) {
     for (; starts.size() < replica_links_.size(); std::this_thread::sleep_for(kPollInterval)) {
       starts.clear();
       std::uint64_t size_bytes = 0;
@@ -194,7 +204,7 @@ class ContinuousImport {
         const ReplicaLink::Status status = link->status();
         if (status.end_reason && !status.stream_start) return *status.end_reason;
         if (status.stream_start) starts.push_back(*status.stream_start);
-        size_bytes += status.dump_bytes;
+        size_bytes += status.rdb_bytes;
       }
       report_progress("receiving",
                       size_bytes == 0 ? "the server prepares its dump" : size_text(size_bytes));
@@ -204,29 +214,31 @@ class ContinuousImport {
 
   // Calls `visit` for each record to import from the masters' RDB dumps. `state` labels the
   // progress reports.
-  [[nodiscard]] Result<void> read_dumps(
+  [[nodiscard]] Result<void> for_each_rdb_record(
       std::string_view state, const std::function<Result<void>(const backup::Record&)>& visit) {
-    for (const auto& link : replica_links_) link->dump().rewind();
+    for (const auto& link : replica_links_) link->rdb_file().rewind();
     std::uint64_t key_count = 0;
     for (const auto& link : replica_links_) {
       const std::string name =
-          "the dump of " + join_address(link->address().host, link->address().port) + ": ";
+          "the dump of " + join_address(link->master_address().host, link->master_address().port) +
+          ": ";
       auto reader = backup::RdbReader::open(
-          [&](char* into, std::size_t size) { return link->dump().read(into, size); });
+          [&](char* into, std::size_t size) { return link->rdb_file().read(into, size); });
       if (!reader) return Error{name + reader.error().text};
-      if (options_.skips_unsupported) (*reader)->skip_unsupported();
+      if (options_.skips_unsupported) (*reader)->skip_unsupported_types();
       for (backup::Record record;;) {
         const Result<bool> more = (*reader)->next(record);
         if (!more) return Error{name + more.error().text};
         if (!*more) break;
-        if (record.type != backup::Type::kLibrary && !imports_database(record.database)) continue;
+        if (record.type != backup::RecordType::kLibrary && !should_import_database(record.database))
+          continue;
         if (is_report_due(state))
-          report_progress(state, (key_count == 0 ? "0%" : percent_read()) + ", " +
-                                     count_text(key_count) + " keys");
+          report_progress(state, (key_count == 0 ? "0%" : rdb_progress_text()) + ", " +
+                                     format_with_commas(key_count) + " keys");
         if (Result<void> done = visit(record); !done) return done;
-        key_count += record.begins_key() ? 1 : 0;
+        key_count += record.is_first_of_key() ? 1 : 0;
       }
-      if (const std::string skipped = (*reader)->unsupported(); !skipped.empty()) {
+      if (const std::string skipped = (*reader)->describe_unsupported_keys(); !skipped.empty()) {
         warn_once("left out: " + skipped);
         has_skipped_keys_ = true;
       }
@@ -234,27 +246,29 @@ class ContinuousImport {
     return {};
   }
 
-  [[nodiscard]] std::string percent_read() const {
+  [[nodiscard]] std::string rdb_progress_text() const {
     std::uint64_t all_bytes = 1;
     std::uint64_t unread_bytes = 1;
     for (const auto& link : replica_links_) {
-      all_bytes += link->dump().size_bytes();
-      unread_bytes += link->dump().unread_bytes();
+      all_bytes += link->rdb_file().size_bytes();
+      unread_bytes += link->rdb_file().unread_bytes();
     }
     return std::to_string((all_bytes - unread_bytes) * 100 / all_bytes) + "%";
   }
 
   // Converts a backup record to commands, and writes them to the target.
-  [[nodiscard]] Result<void> write(const backup::Record& record) {
+  [[nodiscard]] Result<void> write_to_target(const backup::Record& record) {
     Result<void> done;
-    commands_for_record(record, [&](const Words& words) {
+    emit_record_commands(record, [&](const Words& words) {
       if (!done || words[0] == "MULTI" || words[0] == "EXEC") return;
-      done = words[0] == "FUNCTION" ? run_function_command(words) : write(words, record.database);
+      done = words[0] == "FUNCTION" ? run_function_command(words)
+                                    : write_to_target(words, record.database);
     });
     return done;
   }
-  [[nodiscard]] Result<void> write(const Words& words, std::uint32_t database) {
-    const Result<void> added = target_.add(*kv::find(words), words, {.database = database});
+  [[nodiscard]] Result<void> write_to_target(const Words& words, std::uint32_t database) {
+    const Result<void> added =
+        target_.queue_command(*kv::find(words), words, {.database = database});
     if (!added) return Error{describe_write(words) + " can't be copied: " + added.error().text};
     return target_.is_batch_full() ? target_.flush() : added;
   }
@@ -272,43 +286,46 @@ class ContinuousImport {
   // ---- Following
 
   // Applies the source's replicated writes to the target in a loop, until a check or a write fails.
-  [[nodiscard]] Answer follow_writes() {
+  [[nodiscard]] CommandOutcome follow_writes() {
     for (next_master_check_at_ = {};;) {
       if (SteadyClock::now() >= next_master_check_at_) {
-        if (Answer ownership = check_import_ownership(); ownership.code != kDone) return ownership;
-        if (Answer checked = check_masters(); checked.code != kDone) return checked;
+        if (CommandOutcome ownership = check_import_ownership(); ownership.exit_code != kDone)
+          return ownership;
+        if (CommandOutcome checked = reconnect_and_report_lag(); checked.exit_code != kDone)
+          return checked;
       }
-      const std::vector<StreamPosition> before = stream_positions_;
+      const std::vector<ReplicationPosition> before = replication_positions_;
       for (std::size_t i = 0; i < replica_links_.size(); ++i) {
-        if (Answer applied = replica_links_[i] ? apply_writes(i) : Answer{kDone};
-            applied.code != kDone)
+        if (CommandOutcome applied =
+                replica_links_[i] ? apply_write_batch(i) : CommandOutcome{kDone};
+            applied.exit_code != kDone)
           return applied;
       }
-      if (stream_positions_ == before) std::this_thread::sleep_for(kPollInterval);
+      if (replication_positions_ == before) std::this_thread::sleep_for(kPollInterval);
     }
   }
 
   // Rereads the shards' import progress records, and fails if another process has changed them.
-  [[nodiscard]] Answer check_import_ownership() {
-    const Result<bool> has_changed = target_.read_progress_records();
-    if (!has_changed) return refusal(has_changed.error().text);
+  [[nodiscard]] CommandOutcome check_import_ownership() {
+    const Result<bool> has_changed = target_.reload_progress_records();
+    if (!has_changed) return refused_outcome(has_changed.error().text);
     was_import_taken_over_ = *has_changed;
     return {was_import_taken_over_ ? kRefused : kDone};
   }
 
   // Connects to each source master that has no replication link, and prints the replication lag.
-  [[nodiscard]] Answer check_masters() {
-    Result<std::vector<Master>> found = masters();
-    next_master_check_at_ = deadline_in_ms(found ? 500 : 200);
+  [[nodiscard]] CommandOutcome reconnect_and_report_lag() {
+    Result<std::vector<MasterConnection>> found = discover_masters();
+    next_master_check_at_ = deadline_after_ms(found ? 500 : 200);
     if (!found) {
       report_progress("waiting", found.error().text);
       return {kDone};
     }
-    if (!std::ranges::equal(*found, stream_positions_, {}, &Master::keyspace_id,
-                            &StreamPosition::keyspace_id))
+    if (!std::ranges::equal(*found, replication_positions_, {}, &MasterConnection::keyspace_id,
+                            &ReplicationPosition::keyspace_id))
       return found->front().info_value("cluster_enabled") == "1"
-                 ? schedule_copy_after_slot_move()
-                 : Answer{kInProgress, "the URL names other databases"};
+                 ? schedule_delayed_full_copy()
+                 : CommandOutcome{kInProgress, "the URL names other databases"};
     // The import is in sync if the previous check was recent, and all writes made before that check
     // have been applied.
     const Deadline now = SteadyClock::now();
@@ -317,23 +334,25 @@ class ContinuousImport {
     master_offsets_.resize(replica_links_.size());
     std::uint64_t lag_bytes = 0;
     for (std::size_t i = 0; i < replica_links_.size(); ++i) {
-      Master& master = (*found)[i];
-      is_in_sync =
-          std::exchange(master_offsets_[i], master.offset()) <= stream_positions_[i].offset &&
-          is_in_sync;
-      lag_bytes += master_offsets_[i] - std::min(master_offsets_[i], stream_positions_[i].offset);
-      if (replica_links_[i] && replica_links_[i]->address() == master.address) continue;
+      MasterConnection& master = (*found)[i];
+      is_in_sync = std::exchange(master_offsets_[i], master.replication_offset()) <=
+                       replication_positions_[i].offset &&
+                   is_in_sync;
+      lag_bytes +=
+          master_offsets_[i] - std::min(master_offsets_[i], replication_positions_[i].offset);
+      if (replica_links_[i] && replica_links_[i]->master_address() == master.address) continue;
       is_in_sync = false;
       for (const ImportTarget::Shard& shard : target_.shards()) {
         if (shard.progress.positions[i].can_resume_from(master)) continue;
-        return {kInProgress, master.name() +
+        return {kInProgress, master.address_text() +
                                  " can't continue: it has lost writes in a failover, or its "
                                  "repl-backlog-size is too small"};
       }
-      replica_links_[i] = std::make_unique<ReplicaLink>(std::move(master), stream_positions_[i]);
+      replica_links_[i] =
+          std::make_unique<ReplicaLink>(std::move(master), replication_positions_[i]);
     }
     const std::string lag = "lag " + size_text(lag_bytes);
-    if (!is_in_sync || lag_bytes >= kMaxLagBytes) {
+    if (!is_in_sync || lag_bytes >= kMaxInSyncLagBytes) {
       report_progress("catching up", lag, lag_bytes);
     } else if (is_report_due("in sync")) {
       const std::string danger = source_.why_unsafe_to_pause(found->front());
@@ -346,70 +365,74 @@ class ContinuousImport {
   }
 
   // Applies one batch of the writes that were received from master `i`.
-  [[nodiscard]] Answer apply_writes(std::size_t i) {
+  [[nodiscard]] CommandOutcome apply_write_batch(std::size_t i) {
     const ReplicaLink::Status status = replica_links_[i]->status();
-    StreamPosition& position = stream_positions_[i];
-    if (status.stream_start) position.id = status.stream_start->id;
+    ReplicationPosition& position = replication_positions_[i];
+    if (status.stream_start) position.replication_id = status.stream_start->replication_id;
     bool is_drained = !status.stream_start;
-    for (const Deadline end = deadline_in_ms(100);
+    for (const Deadline end = deadline_after_ms(100);
          !is_drained && !target_.is_batch_full() && SteadyClock::now() < end;) {
       std::uint64_t offset = position.offset;
-      const Result<Args> args = replica_links_[i]->next(offset);
-      if (!args) return refusal(args.error().text);
+      const Result<Args> args = replica_links_[i]->next_command(offset);
+      if (!args) return refused_outcome(args.error().text);
       is_drained = args->empty();
-      if (Answer taken =
-              is_drained ? Answer{kDone} : replay_command(*args, {i, offset, position.database});
-          taken.code != kDone)
+      if (CommandOutcome taken = is_drained ? CommandOutcome{kDone}
+                                            : replay_command(*args, {i, offset, position.database});
+          taken.exit_code != kDone)
         return taken;
       position.offset = offset;
     }
-    if (Result<void> flushed = target_.flush(i, &position); !flushed) return answer_of(flushed);
+    if (Result<void> flushed = target_.flush(i, &position); !flushed) return to_outcome(flushed);
     if (!is_drained || !status.end_reason) return {kDone};
-    if (status.end_reason->code != kNotReachable) return *status.end_reason;
-    report_progress("waiting", status.end_reason->problem);
+    if (status.end_reason->exit_code != kNotReachable) return *status.end_reason;
+    report_progress("waiting", status.end_reason->error_message);
     replica_links_[i].reset();
     if (status.stream_start) next_master_check_at_ = {};
     return {kDone};
   }
 
-  [[nodiscard]] Answer replay_command(Args args, ImportTarget::WriteOrigin origin) {
+  [[nodiscard]] CommandOutcome replay_command(Args args, ImportTarget::WriteOrigin origin) {
     using Kind = ReplayAction::Kind;
-    StreamPosition& position = stream_positions_[origin.master];
-    const ReplayAction replay = replay_of(args, target_.limits(), origin.database);
+    ReplicationPosition& position = replication_positions_[origin.master_index];
+    const ReplayAction replay = choose_replay_action(args, target_.limits(), origin.database);
     if (replay.kind == Kind::kSelect)
       position.database = parse_number<std::uint32_t>(args[1]).value_or(0);
-    if (replay.kind == Kind::kNothing || replay.kind == Kind::kSelect) return {kDone};
-    if (replay.kind == Kind::kSlotMigration) return schedule_copy_after_slot_move();
-    if (replay.kind == Kind::kFunctions) {
-      const Result<void> flushed = target_.flush(origin.master, &position);
-      return answer_of(flushed ? run_function_command(replay.words) : flushed);
+    if (replay.kind == Kind::kIgnore || replay.kind == Kind::kSelect) return {kDone};
+    if (replay.kind == Kind::kSlotMigration) return schedule_delayed_full_copy();
+    if (replay.kind == Kind::kFunctionCommand) {
+      const Result<void> flushed = target_.flush(origin.master_index, &position);
+      return to_outcome(flushed ? run_function_command(replay.words) : flushed);
     }
-    const Reach reach = replay.kind == Kind::kWrite ? replay.command->reach : Reach::kKeys;
-    if (replica_links_.size() > 1 && (reach == Reach::kDatabase || reach == Reach::kEverything))
+    const AccessScope reach =
+        replay.kind == Kind::kWrite ? replay.command->access_scope : AccessScope::kKeys;
+    if (replica_links_.size() > 1 &&
+        (reach == AccessScope::kDatabase || reach == AccessScope::kEverything))
       return {kInProgress, "one master has deleted its keys"};
     const bool uses_two_databases =
-        reach == Reach::kTwoDatabases ||
-        (reach == Reach::kDatabaseOption && key_scope::has_db_option(args));
+        reach == AccessScope::kTwoDatabases ||
+        (reach == AccessScope::kDatabaseOption && key_scope::has_db_option(args));
     if (uses_two_databases && options_.source.database)
       return {kInProgress, describe_write(args) + " uses another database"};
-    if (!imports_database(origin.database) && reach != Reach::kEverything) return {kDone};
+    if (!should_import_database(origin.database) && reach != AccessScope::kEverything)
+      return {kDone};
     if (replay.kind == Kind::kWrite) {
-      const Result<void> added = target_.add(*replay.command, replay.words, origin);
-      return added ? Answer{kDone}
-                   : refusal(describe_write(args) + " can't be applied: " + added.error().text +
-                             std::string(kFailedWriteAdvice));
+      const Result<void> added = target_.queue_command(*replay.command, replay.words, origin);
+      return added ? CommandOutcome{kDone}
+                   : refused_outcome(describe_write(args) + " can't be applied: " +
+                                     added.error().text + std::string(kFailedWriteAdvice));
     }
     if (!options_.skips_unsupported) {
-      return refusal("the server has run " + describe_write(args) +
-                     ", but seshat lacks this command or an option of it. Add --skip-unsupported "
-                     "to leave such writes out, or --force to copy all keys again");
+      return refused_outcome(
+          "the server has run " + describe_write(args) +
+          ", but seshat lacks this command or an option of it. Add --skip-unsupported "
+          "to leave such writes out, or --force to copy all keys again");
     }
-    target_.note_skipped_write();
+    target_.record_skipped_write();
     warn_once("left out: writes with " + to_upper(args[0]));
     return {kDone};
   }
 
-  [[nodiscard]] bool imports_database(std::uint32_t database) const {
+  [[nodiscard]] bool should_import_database(std::uint32_t database) const {
     return !options_.source.database || *options_.source.database == database;
   }
 
@@ -426,7 +449,7 @@ class ContinuousImport {
                        std::optional<std::uint64_t> lag_bytes = {}) {
     if (!is_report_due(state)) return;
     last_reported_state_ = state;
-    next_report_at_ = deadline_in_ms(5000);
+    next_report_at_ = deadline_after_ms(5000);
     const resp::Value unknown;
     out_ << (options_.json ? json_line({{"state", last_reported_state_},
                                         {"lag_bytes",
@@ -442,14 +465,14 @@ class ContinuousImport {
   ImportSource source_;
   ImportTarget target_;
   // The next three vectors have one element for each master of the source.
-  std::vector<StreamPosition> stream_positions_;
+  std::vector<ReplicationPosition> replication_positions_;
   std::vector<std::unique_ptr<ReplicaLink>> replica_links_;  // null: not connected
-  // Each master's replication offset, as last seen by check_masters().
+  // Each master's replication offset, as last seen by reconnect_and_report_lag().
   std::vector<std::uint64_t> master_offsets_;
   Deadline next_master_check_at_;
   Deadline last_master_check_at_;
   // Fingerprint of the source's slot assignment when the last full copy was attempted.
-  std::string slot_fingerprint_;
+  std::string slot_map_fingerprint_;
   Deadline earliest_full_copy_at_;
   bool has_skipped_keys_ = false;  // whether unsupported keys in the dumps were skipped
   // Whether another process has changed the shards' import progress records.
@@ -464,34 +487,36 @@ class ContinuousImport {
 // Returns an error unless all masters are paused by CLIENT PAUSE WRITE. Redis does not report a
 // pause, so this sends a harmless PFCOUNT, which blocks during a pause. The connections can't be
 // used afterwards.
-inline Result<void> check_masters_paused(const std::vector<Master>& masters) {
-  for (const Master& master : masters) {
+inline Result<void> check_masters_paused(const std::vector<MasterConnection>& masters) {
+  for (const MasterConnection& master : masters) {
     std::string key;
     for (int i = 0; key.empty() || slot_of(key) != master.first_slot; ++i)
       key = "seshat-import-" + std::to_string(i);
     if (const auto sent =
-            master.client->send_pipeline("PFCOUNT " + key + "\r\n", 0, deadline_in_ms(1000));
+            master.client->send_pipeline("PFCOUNT " + key + "\r\n", 0, deadline_after_ms(1000));
         !sent)
       return sent.error();
   }
   std::this_thread::sleep_for(2 * kMinRetryDelay);
-  for (const Master& master : masters) {
+  for (const MasterConnection& master : masters) {
     std::string reply;
-    if (Result<void> received = master.client->receive(reply, 0); !received) return received;
+    if (Result<void> received = master.client->receive_raw_bytes(reply, 0); !received)
+      return received;
     if (reply.starts_with('-'))
-      return Error{master.name() + " has answered PFCOUNT with " +
+      return Error{master.address_text() + " has answered PFCOUNT with " +
                    reply.substr(1, reply.size() - 3)};
     if (!reply.empty())
-      return Error{master.name() + " still accepts writes: send it CLIENT PAUSE 600000 WRITE"};
+      return Error{master.address_text() +
+                   " still accepts writes: send it CLIENT PAUSE 600000 WRITE"};
   }
   return {};
 }
 
 // Returns why the target cluster may lack writes of `masters`, or an empty string if it lacks none.
 inline std::string missing_writes_reason(const ImportTarget& target,
-                                         const std::vector<Master>& masters) {
-  const auto is_at_end = [](const StreamPosition& at, const Master& master) {
-    return at.keyspace_id == master.keyspace_id && at.offset == master.offset() &&
+                                         const std::vector<MasterConnection>& masters) {
+  const auto is_at_end = [](const ReplicationPosition& at, const MasterConnection& master) {
+    return at.keyspace_id == master.keyspace_id && at.offset == master.replication_offset() &&
            at.can_resume_from(master);
   };
   for (const ImportTarget::Shard& shard : target.shards()) {
@@ -507,22 +532,23 @@ inline std::string missing_writes_reason(const ImportTarget& target,
 inline constexpr std::string_view kNotFinishedPrefix = "the import is not finished: ";
 
 // Checks that the source masters are paused, and waits until the target has all their writes.
-inline Result<void> await_last_write(const Options& options, ImportTarget& target) {
+inline Result<void> wait_until_caught_up(const Options& options, ImportTarget& target) {
   const auto refuse = [](const std::string& why) {
     return Error{std::string(kNotFinishedPrefix) + why};
   };
   ImportSource source(options);
-  Result<std::vector<Master>> masters = source.masters(target.shards().front().progress.positions);
+  Result<std::vector<MasterConnection>> masters =
+      source.connect_to_masters(target.shards().front().progress.positions);
   if (const std::string danger = masters ? source.why_unsafe_to_pause(masters->front()) : "";
       !danger.empty())
     return refuse(danger);
   if (const Result<void> paused = masters ? check_masters_paused(*masters) : masters.error();
       !paused)
     return refuse(paused.error().text);
-  for (const Deadline deadline = deadline_in_ms(options.timeout_ms);;
+  for (const Deadline deadline = deadline_after_ms(options.retry_timeout_ms);;
        std::this_thread::sleep_for(kMinRetryDelay)) {
-    if (const auto read = target.read_progress_records(); !read) return refuse(read.error().text);
-    masters = source.masters();
+    if (const auto read = target.reload_progress_records(); !read) return refuse(read.error().text);
+    masters = source.connect_to_masters();
     std::string problem = masters ? missing_writes_reason(target, *masters) : masters.error().text;
     // Check again that no Redis Sentinel monitors the source. The first check may have missed a
     // Sentinel that was reconnecting.
@@ -535,21 +561,21 @@ inline Result<void> await_last_write(const Options& options, ImportTarget& targe
 // Runs `seshat import --finish`: waits until the cluster has all writes, then ends the import. With
 // --verify, `check` must succeed before the import is ended. On success, the reply text tells the
 // user whether any writes are missing.
-inline Answer finish_import(const Options& options, std::ostream& err,
-                            const std::function<Answer()>& check) {
+inline CommandOutcome finish_import(const Options& options, std::ostream& err,
+                                    const std::function<CommandOutcome()>& check) {
   ImportTarget target(options, err);
-  if (Result<void> opened = target.open(); !opened) return refusal(opened.error().text);
+  if (Result<void> opened = target.open(); !opened) return refused_outcome(opened.error().text);
   if (target.importing_shard_count() == 0)
-    return refusal(
+    return refused_outcome(
         "no import is under way: it was finished, or --follow has not copied anything yet");
   const auto await = [&] {
-    return options.force ? Result<void>() : await_last_write(options, target);
+    return options.force ? Result<void>() : wait_until_caught_up(options, target);
   };
-  if (Result<void> reached = await(); !reached) return refusal(reached.error().text);
+  if (Result<void> reached = await(); !reached) return refused_outcome(reached.error().text);
   if (options.verify) {
-    if (Answer checked = check(); checked.code != kDone)
-      return refusal(std::string(kNotFinishedPrefix) + checked.problem);
-    if (Result<void> reached = await(); !reached) return refusal(reached.error().text);
+    if (CommandOutcome checked = check(); checked.exit_code != kDone)
+      return refused_outcome(std::string(kNotFinishedPrefix) + checked.error_message);
+    if (Result<void> reached = await(); !reached) return refused_outcome(reached.error().text);
   }
   std::string text =
       options.force ? "the last writes may be missing" : "the cluster has all writes";
@@ -563,14 +589,14 @@ inline Answer finish_import(const Options& options, std::ostream& err,
   if (has_skipped_data) text += ", but --skip-unsupported has left some out";
   // Delete the shards' import progress records. Retry on a conflict with the running importer: even
   // a paused master sends PINGs, which advance the offsets in those records.
-  for (Result<void> ended; !(ended = target.set_progress_records(ImportProgress{}));) {
-    if (!target.take_conflict_flag() || !target.read_progress_records())
+  for (Result<void> ended; !(ended = target.write_progress_records(ImportProgress{}));) {
+    if (!target.take_conflict_flag() || !target.reload_progress_records())
       return {kInProgress, ended.error().text + "; repeat the command"};
     if (target.importing_shard_count() < target.shards().size()) continue;
-    if (Result<void> reached = await(); !reached) return refusal(reached.error().text);
+    if (Result<void> reached = await(); !reached) return refused_outcome(reached.error().text);
   }
   if (!is_copy_complete)
-    return refusal("the import has ended, but its copy was not complete: keys are missing");
+    return refused_outcome("the import has ended, but its copy was not complete: keys are missing");
   return {kDone, {}, {.text = text + (options.force ? "" : "; switch the clients now")}};
 }
 

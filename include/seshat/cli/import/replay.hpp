@@ -24,16 +24,16 @@ namespace seshat::cli {
 // What the importer must do with one command from a Redis master's replication stream.
 struct ReplayAction {
   enum class Kind : std::uint8_t {
-    kNothing,  // the command is ignored, such as PING
+    kIgnore,  // the command is ignored, such as PING
     kSelect,
     kWrite,
-    kFunctions,  // a FUNCTION command that changes libraries; safe to repeat
+    kFunctionCommand,  // a FUNCTION command that changes libraries; safe to repeat
     // A slot has migrated between two masters. Their writes have no common order, so the import
     // must copy all keys again.
     kSlotMigration,
     kUnsupported,
   };
-  Kind kind = Kind::kNothing;
+  Kind kind = Kind::kIgnore;
   Words words = {};                  // the command and its arguments, rewritten for Seshat
   const Command* command = nullptr;  // the command to run if `kind` is kWrite
 };
@@ -79,7 +79,7 @@ inline Words xnack_as_xclaim(const Words& words) {
 // Puts the arguments of HPEXPIREAT into the standard order, and caps the expiry time. Newer servers
 // accept the arguments in any order, and Valkey accepts later times than Seshat.
 inline void normalize_hpexpireat(Words& words) {
-  static const std::string kMaxExpiryText = std::to_string(collections::kMaxFieldTimeMs);
+  static const std::string kMaxExpiryText = std::to_string(collections::kMaxFieldExpiryMs);
   const auto fields = std::find_if(words.begin() + 2, words.end() - 1, [](std::string_view word) {
     return equals_ignoring_case(word, "fields");
   });
@@ -92,7 +92,7 @@ inline void normalize_hpexpireat(Words& words) {
   std::stable_partition(words.begin() + 2, end, [](std::string_view word) {
     return resp::parse_integer(word).has_value();
   });
-  if (parse_number<std::uint64_t>(words[2]) > collections::kMaxFieldTimeMs)
+  if (parse_number<std::uint64_t>(words[2]) > collections::kMaxFieldExpiryMs)
     words[2] = kMaxExpiryText;
 }
 
@@ -117,8 +117,8 @@ inline void rewrite_for_seshat(const std::string& name, Words& words) {
 }  // namespace detail
 
 // Decides how to replay one replicated command. The words of the result point into `args`.
-[[nodiscard]] inline ReplayAction replay_of(Args args, const kv::Limits& limits,
-                                            std::uint32_t database) {
+[[nodiscard]] inline ReplayAction choose_replay_action(Args args, const kv::Limits& limits,
+                                                       std::uint32_t database) {
   using Kind = ReplayAction::Kind;
   constexpr auto kIgnoredCommands =
       std::to_array<std::string_view>({"ping", "replconf", "multi", "exec", "publish", "spublish",
@@ -136,12 +136,12 @@ inline void rewrite_for_seshat(const std::string& name, Words& words) {
         args.size() == 3 || (args.size() == 4 && equals_ignoring_case(args[3], "append"));
     if (equals_ignoring_case(args[1], "restore") && appends)
       words = {args[0], args[1], args[2], "REPLACE"};
-    return {Kind::kFunctions, words};
+    return {Kind::kFunctionCommand, words};
   }
   detail::rewrite_for_seshat(name, words);
   const Command* command = kv::find(words);
-  const bool is_known = command != nullptr && command->has(kWrite) && !command->has(kScripting) &&
-                        arity_fits(*command, words.size()) &&
+  const bool is_known = command != nullptr && command->has_flag(kWrite) &&
+                        !command->has_flag(kScripting) && has_valid_arity(*command, words.size()) &&
                         kv::check_write(*command, words, limits, database).empty();
   return {is_known ? Kind::kWrite : Kind::kUnsupported, std::move(words), command};
 }

@@ -38,17 +38,17 @@ class ReplicaLink {
  public:
   // The progress of the replication from the source server.
   struct Status {
-    std::optional<StreamPosition>
+    std::optional<ReplicationPosition>
         stream_start;  // where the write stream begins; nullopt: not begun yet
-    std::uint64_t dump_bytes = 0;
+    std::uint64_t rdb_bytes = 0;
     // Why the replication link has ended; nullopt while it runs. The exit code kNotReachable means
     // that reconnecting may help. kInProgress means that all keys must be copied again.
-    std::optional<detail::Answer> end_reason;
+    std::optional<detail::CommandOutcome> end_reason;
   };
 
-  ReplicaLink(Master master, const StreamPosition& from)
+  ReplicaLink(MasterConnection master, const ReplicationPosition& from)
       : master_(std::move(master)), thread_([this, from] {
-          detail::Answer end_reason = run(from);
+          detail::CommandOutcome end_reason = run_replication(from);
           const std::lock_guard lock(mutex_);
           status_.end_reason = std::move(end_reason);
         }) {}
@@ -59,18 +59,18 @@ class ReplicaLink {
   ReplicaLink(const ReplicaLink&) = delete;
   ReplicaLink& operator=(const ReplicaLink&) = delete;
 
-  [[nodiscard]] const HostPort& address() const { return master_.address; }
+  [[nodiscard]] const HostPort& master_address() const { return master_.address; }
   [[nodiscard]] Status status() const {
     const std::lock_guard lock(mutex_);
     return status_;
   }
   // Returns the received RDB file. The file is complete and safe to use once status() reports the
   // start of the write stream.
-  [[nodiscard]] backup::Spool& dump() { return dump_; }
+  [[nodiscard]] backup::TempFileBuffer& rdb_file() { return rdb_file_; }
 
   // Returns the next replicated command and advances `offset` past it. The result is empty if no
-  // complete command has arrived, and stays valid until next() is called again.
-  [[nodiscard]] Result<std::span<const std::string_view>> next(std::uint64_t& offset) {
+  // complete command has arrived, and stays valid until next_command() is called again.
+  [[nodiscard]] Result<std::span<const std::string_view>> next_command(std::uint64_t& offset) {
     for (;;) {
       const resp::Status parsed =
           parser_.parse(std::string_view(stream_buffer_).substr(parsed_bytes_));
@@ -78,15 +78,18 @@ class ReplicaLink {
       offset += parser_.consumed();
       if (parsed == resp::Status::kComplete) return parser_.args();
       if (parsed == resp::Status::kError)
-        return Error{master_.name() + " has sent a damaged write"};
+        return Error{master_.address_text() + " has sent a damaged write"};
       const std::lock_guard lock(mutex_);
-      if (spools_.size() > 1 && spools_.front().unread_bytes() == 0) spools_.pop_front();
+      if (spool_files_.size() > 1 && spool_files_.front().unread_bytes() == 0)
+        spool_files_.pop_front();
       const std::size_t size =
-          spools_.empty() ? 0 : std::min<std::uint64_t>(spools_.front().unread_bytes(), 1 << 20);
+          spool_files_.empty()
+              ? 0
+              : std::min<std::uint64_t>(spool_files_.front().unread_bytes(), 1 << 20);
       if (size == 0) return std::span<const std::string_view>();
       stream_buffer_.erase(0, std::exchange(parsed_bytes_, 0)).append(size, '\0');
       if (const auto got =
-              spools_.front().read(&stream_buffer_[stream_buffer_.size() - size], size);
+              spool_files_.front().read(&stream_buffer_[stream_buffer_.size() - size], size);
           !got)
         return got.error();
     }
@@ -99,71 +102,73 @@ class ReplicaLink {
 
   // ---- The receiver thread. A function that returns false stores the error in `link_error_`.
 
-  [[nodiscard]] detail::Answer run(StreamPosition from) {
-    const bool needs_full_sync = from.id.empty();
+  [[nodiscard]] detail::CommandOutcome run_replication(ReplicationPosition from) {
+    const bool needs_full_sync = from.replication_id.empty();
     // Valkey sends hash fields with an expiry time only to replicas that announce version 9. Valkey
     // 7 rejects the announcement, so the reply is ignored.
     if (!master_.info_value("valkey_version").empty())
-      (void)master_.ask({"REPLCONF", "version", "9.0.0"}, 3000);
+      (void)master_.call({"REPLCONF", "version", "9.0.0"}, 3000);
     std::string line;
-    if (!send({"REPLCONF", "capa", "eof", "capa", "psync2"}) || !read_line(line))
+    if (!send_command({"REPLCONF", "capa", "eof", "capa", "psync2"}) || !read_line(line))
       return link_error_;
-    if (!send({"PSYNC", needs_full_sync ? "?" : from.id,
-               needs_full_sync ? "-1" : std::to_string(from.offset + 1)}) ||
+    if (!send_command({"PSYNC", needs_full_sync ? "?" : from.replication_id,
+                       needs_full_sync ? "-1" : std::to_string(from.offset + 1)}) ||
         !read_line(line))
       return link_error_;
     const std::vector<std::string_view> words = split(line, " ");
     if (!needs_full_sync && !line.starts_with("+CONTINUE"))
-      return {kInProgress, master_.name() + " no longer has all writes"};
-    if (words.size() > 1) from.id = words[1];
+      return {kInProgress, master_.address_text() + " no longer has all writes"};
+    if (words.size() > 1) from.replication_id = words[1];
     if (needs_full_sync) {
       const auto offset = words.size() == 3 ? parse_number<std::uint64_t>(words[2]) : std::nullopt;
-      if (!offset) return {kRefused, master_.name() + " has answered PSYNC with " + line};
+      if (!offset) return {kRefused, master_.address_text() + " has answered PSYNC with " + line};
       from.offset = *offset;
-      if (!read_line(line) || !receive_dump(line)) return link_error_;
+      if (!read_line(line) || !receive_rdb_file(line)) return link_error_;
     }
     {
       const std::lock_guard lock(mutex_);
       status_.stream_start = std::move(from);
     }
-    for (detail::Deadline due; spool_writes() && receive();) {
+    for (detail::Deadline due; spool_input_to_disk() && receive_more_input();) {
       if (detail::SteadyClock::now() < due) continue;
-      due = detail::deadline_in_ms(kAckIntervalMs);
+      due = detail::deadline_after_ms(kAckIntervalMs);
       // Acknowledge offset 0, only as a keepalive. With the real offset, this link would count as a
       // replica for WAIT, and FAILOVER could choose it.
-      if (!send({"REPLCONF", "ACK", "0"})) break;
+      if (!send_command({"REPLCONF", "ACK", "0"})) break;
     }
     return link_error_;
   }
 
-  // Receives the RDB file into `dump_`. `head` is the line before the file: either "$size", or
+  // Receives the RDB file into `rdb_file_`. `head` is the line before the file: either "$size", or
   // "$EOF:" and a 40-byte delimiter that marks the end of the file.
-  [[nodiscard]] bool receive_dump(const std::string& head) {
+  [[nodiscard]] bool receive_rdb_file(const std::string& head) {
     const std::string eof_delimiter = head.starts_with("$EOF:") ? head.substr(5) : "";
     const std::uint64_t size =
         parse_number<std::uint64_t>(std::string_view(head).substr(1)).value_or(0);
     for (;;) {
       const std::size_t count =
-          eof_delimiter.empty() ? std::min<std::uint64_t>(input_.size(), size - dump_.size_bytes())
-                                : input_.size() - std::min(input_.size(), eof_delimiter.size());
-      if (!check_result(dump_.append(std::string_view(input_).substr(0, count)), kRefused))
+          eof_delimiter.empty()
+              ? std::min<std::uint64_t>(input_.size(), size - rdb_file_.size_bytes())
+              : input_.size() - std::min(input_.size(), eof_delimiter.size());
+      if (!ok_or_record_error(rdb_file_.append(std::string_view(input_).substr(0, count)),
+                              kRefused))
         return false;
       input_.erase(0, count);
-      if (eof_delimiter.empty() ? dump_.size_bytes() == size : input_ == eof_delimiter) break;
-      if (!receive()) return false;
+      if (eof_delimiter.empty() ? rdb_file_.size_bytes() == size : input_ == eof_delimiter) break;
+      if (!receive_more_input()) return false;
       const std::lock_guard lock(mutex_);
-      status_.dump_bytes = dump_.size_bytes();
+      status_.rdb_bytes = rdb_file_.size_bytes();
     }
     input_.erase(0, eof_delimiter.size());
     return true;
   }
 
   // Moves the received bytes of the replication stream to a temporary file.
-  [[nodiscard]] bool spool_writes() {
+  [[nodiscard]] bool spool_input_to_disk() {
     const std::lock_guard lock(mutex_);
-    if (spools_.empty() || spools_.back().size_bytes() >= kMaxSpoolFileBytes)
-      spools_.emplace_back();
-    return check_result(spools_.back().append(std::exchange(input_, {})), kRefused);
+    if (spool_files_.empty() || spool_files_.back().size_bytes() >= kMaxSpoolFileBytes)
+      spool_files_.emplace_back();
+    return ok_or_record_error(spool_files_.back().append(std::exchange(input_, {})), kRefused);
   }
 
   // Reads one reply line, skipping the empty lines that the master sends while it prepares the RDB
@@ -172,59 +177,61 @@ class ReplicaLink {
     constexpr std::size_t kMaxLineBytes = 4096;
     while (input_.erase(0, input_.find_first_not_of("\r\n")).find("\r\n") == std::string::npos &&
            input_.size() < kMaxLineBytes) {
-      if (!receive()) return false;
+      if (!receive_more_input()) return false;
     }
     line = input_.substr(0, std::min(input_.find("\r\n"), kMaxLineBytes));
     input_.erase(0, line.size() + 2);
     if (!line.starts_with('-')) return true;
     const bool is_final = line.starts_with("-NOPERM") || line.starts_with("-ERR unknown");
-    return check_result(Error{"--follow needs PSYNC and REPLCONF: " + line.substr(1)},
-                        is_final ? kRefused : kNotReachable);
+    return ok_or_record_error(Error{"--follow needs PSYNC and REPLCONF: " + line.substr(1)},
+                              is_final ? kRefused : kNotReachable);
   }
 
   // Waits briefly for bytes from the master, and appends them to `input_`. Returns false if the
   // link is stopping, has failed, or has been silent for too long.
-  [[nodiscard]] bool receive() {
+  [[nodiscard]] bool receive_more_input() {
     const std::size_t before = input_.size();
-    if (is_stopping_ || !check_result(master_.client->receive(input_, kAckIntervalMs)))
+    if (is_stopping_ ||
+        !ok_or_record_error(master_.client->receive_raw_bytes(input_, kAckIntervalMs)))
       return false;
-    if (input_.size() > before) idle_deadline_ = detail::deadline_in_ms(kIdleTimeoutMs);
+    if (input_.size() > before) idle_deadline_ = detail::deadline_after_ms(kIdleTimeoutMs);
     return detail::SteadyClock::now() < idle_deadline_ ||
-           check_result(Error{"it has sent nothing for a minute"});
+           ok_or_record_error(Error{"it has sent nothing for a minute"});
   }
 
-  [[nodiscard]] bool send(std::initializer_list<std::string_view> words) {
+  [[nodiscard]] bool send_command(std::initializer_list<std::string_view> words) {
     std::string request;
     resp::append_command(request, words);
     const auto sent =
-        master_.client->send_pipeline(request, 0, detail::deadline_in_ms(kIdleTimeoutMs));
-    return sent || check_result(sent.error());
+        master_.client->send_pipeline(request, 0, detail::deadline_after_ms(kIdleTimeoutMs));
+    return sent || ok_or_record_error(sent.error());
   }
 
   // Returns whether `result` is a success. Otherwise, stores its error and `code` in `link_error_`.
-  [[nodiscard]] bool check_result(const Result<void>& result, ExitCode code = kNotReachable) {
+  [[nodiscard]] bool ok_or_record_error(const Result<void>& result, ExitCode code = kNotReachable) {
     if (!result)
-      link_error_ = {
-          code, "the replication from " + master_.name() + " has ended: " + result.error().text};
+      link_error_ = {code, "the replication from " + master_.address_text() +
+                               " has ended: " + result.error().text};
     return static_cast<bool>(result);
   }
 
   // State of the receiver thread.
-  const Master master_;
+  const MasterConnection master_;
   std::string input_;
-  detail::Answer link_error_;
-  detail::Deadline idle_deadline_ = detail::deadline_in_ms(kIdleTimeoutMs);
+  detail::CommandOutcome link_error_;
+  detail::Deadline idle_deadline_ = detail::deadline_after_ms(kIdleTimeoutMs);
   // A temporary file with the RDB dump that the master has sent.
-  backup::Spool dump_;
-  // State of the thread that calls next().
+  backup::TempFileBuffer rdb_file_;
+  // State of the thread that calls next_command().
   resp::RequestParser parser_{resp::Limits::none()};
   std::string stream_buffer_;
   std::size_t parsed_bytes_ = 0;
   // State shared by both threads.
   std::atomic<bool> is_stopping_ = false;
-  mutable std::mutex mutex_;  // guards `status_` and `spools_`
+  mutable std::mutex mutex_;  // guards `status_` and `spool_files_`
   Status status_;
-  std::deque<backup::Spool> spools_;  // temporary files with the replicated writes, oldest first
+  std::deque<backup::TempFileBuffer>
+      spool_files_;  // temporary files with the replicated writes, oldest first
   std::thread thread_;
 };
 

@@ -33,16 +33,16 @@ namespace seshat::cli {
 
 // Reads the keys of a running server as backup records. A page is the result of one SCAN call; an
 // interrupted import can resume after any page.
-class RunningServerKeys final : public backup::Source {
+class ServerKeyScanner final : public backup::RecordSource {
  public:
-  explicit RunningServerKeys(const Options& options) : options_(options), source_(options) {
-    if (options.skips_unsupported) skip_unsupported();
+  explicit ServerKeyScanner(const Options& options) : options_(options), source_(options) {
+    if (options.skips_unsupported) skip_unsupported_types();
   }
 
   // Connects to the source's Redis masters. Reads each master's run id, function libraries and list
   // of non-empty databases.
-  [[nodiscard]] Result<void> begin() {
-    Result<std::vector<Master>> masters = source_.masters();
+  [[nodiscard]] Result<void> connect_to_masters() {
+    Result<std::vector<MasterConnection>> masters = source_.connect_to_masters();
     if (!masters) return masters.error();
     masters_ = *std::move(masters);
     for (std::size_t i = 0; i < masters_.size(); ++i) {
@@ -62,18 +62,19 @@ class RunningServerKeys final : public backup::Source {
 
   // Scans all keys to count them, find the largest sizes and detect unsupported types, and then
   // rewinds. Reads the values of collections, but not those of strings.
-  [[nodiscard]] Result<backup::RecordStats> scan_contents(Progress& progress, std::ostream& err) {
+  [[nodiscard]] Result<backup::RecordStats> collect_key_stats(ProgressLine& progress,
+                                                              std::ostream& err) {
     backup::RecordStats contents;
-    for (const std::string& code : libraries_) {
-      add_to_record_stats({0, backup::Type::kLibrary, {}, code}, contents);
+    for (const std::string& code : function_libraries_) {
+      add_to_record_stats({0, backup::RecordType::kLibrary, {}, code}, contents);
     }
     for (;;) {
       const Result<bool> more = read_scan_page();
       if (!more) return more.error();
       if (!*more) break;
       if (!unfetched_keys_.empty())
-        contents.highest_database = std::max(contents.highest_database, database());
-      std::erase_if(unfetched_keys_, [&](const Key& key) {
+        contents.highest_database = std::max(contents.highest_database, current_database());
+      std::erase_if(unfetched_keys_, [&](const ScannedKey& key) {
         if (key.is_collection) return false;
         contents.longest_key_bytes = std::max(contents.longest_key_bytes, key.name.size());
         contents.longest_value_bytes = std::max(contents.longest_value_bytes, key.size_bytes);
@@ -86,11 +87,11 @@ class RunningServerKeys final : public backup::Source {
         if (!*found) break;
         add_to_record_stats(record, contents);
       }
-      if (progress.is_due()) progress.show(0, 0, contents.key_count, 0);
+      if (progress.is_redraw_due()) progress.redraw(0, 0, contents.key_count, 0);
     }
     has_scan_begun_ = false;
     database_index_ = 0;
-    if (const Result<bool> ended = end(); !ended)
+    if (const Result<bool> ended = end_of_input_result(); !ended)
       return Error{ended.error().text + "; nothing was written"};
     report_skipped_keys(err);
     unsupported_types_ = {};
@@ -99,18 +100,21 @@ class RunningServerKeys final : public backup::Source {
 
   void report_skipped_keys(std::ostream& err) {
     if (!unsupported_types_.empty() &&
-        std::exchange(last_skip_report_, unsupported()) != unsupported())
+        std::exchange(last_skip_report_, describe_unsupported_keys()) !=
+            describe_unsupported_keys())
       err << "seshat: left out: " << last_skip_report_ << "\n";
   }
   // Describes the keys of unsupported types seen so far. Returns "" if there are none.
-  [[nodiscard]] std::string unsupported() const override { return unsupported_types_.text(); }
-  [[nodiscard]] const backup::Info& info() const override { return info_; }
+  [[nodiscard]] std::string describe_unsupported_keys() const override {
+    return unsupported_types_.summary();
+  }
+  [[nodiscard]] const backup::BackupInfo& info() const override { return info_; }
 
   [[nodiscard]] Result<bool> next(backup::Record& record) override {
-    if (!libraries_.empty()) {
-      current_key_.value = std::move(libraries_.back());
-      libraries_.pop_back();
-      record = {0, backup::Type::kLibrary, {}, current_key_.value};
+    if (!function_libraries_.empty()) {
+      current_key_.value = std::move(function_libraries_.back());
+      function_libraries_.pop_back();
+      record = {0, backup::RecordType::kLibrary, {}, current_key_.value};
       return true;
     }
     for (;;) {
@@ -124,8 +128,8 @@ class RunningServerKeys final : public backup::Source {
 
   // Returns the scan position from which resume_scan_at() can resume. Call it only after all keys of
   // the last SCAN reply were read. The result is empty at the end of a database.
-  [[nodiscard]] std::string position() const {
-    return cursor_ == "0" ? "" : databases_[database_index_].name() + ":" + cursor_;
+  [[nodiscard]] std::string scan_position() const {
+    return scan_cursor_ == "0" ? "" : databases_[database_index_].name() + ":" + scan_cursor_;
   }
   // Returns whether all keys of the last SCAN reply were read.
   [[nodiscard]] bool is_at_end_of_page() const {
@@ -139,7 +143,7 @@ class RunningServerKeys final : public backup::Source {
     // If the position is not recognized, the scan starts from the beginning.
     if (colon == std::string::npos || found == databases_.end()) return;
     database_index_ = static_cast<std::size_t>(found - databases_.begin());
-    cursor_ = position.substr(colon + 1);
+    scan_cursor_ = position.substr(colon + 1);
   }
 
   [[nodiscard]] std::uint32_t highest_database() const {
@@ -149,38 +153,39 @@ class RunningServerKeys final : public backup::Source {
  private:
   // One database on one source master. Each is scanned separately.
   struct SourceDatabase {
-    std::size_t master = 0;
+    std::size_t master_index = 0;
     std::uint32_t database = 0;
     [[nodiscard]] std::string name() const {
-      return std::to_string(master) + "/" + std::to_string(database);
+      return std::to_string(master_index) + "/" + std::to_string(database);
     }
   };
   // A key of the source server, with its metadata and, once fetched, its value.
-  struct Key {
+  struct ScannedKey {
     std::string name;
     std::size_t size_bytes = 0;
     std::optional<std::uint64_t> expires_at_ms;
     bool is_collection = false;
-    std::string value;  // the string, or a collection's DUMP payload; set by read_values()
+    std::string value;  // the string, or a collection's DUMP payload; set by fetch_value_batch()
   };
   // A parser for the elements in the DUMP payload of a collection.
   struct DumpParser {
     explicit DumpParser(std::string_view value)
-        : input(backup::RdbInput::from_memory(value)),
+        : input(backup::RdbInput::make_memory_reader(value)),
           elements(input, input.read_byte(), backup::dump_payload_version(value)) {}
     backup::RdbInput input;
     backup::RdbElementReader elements;
   };
   static constexpr std::size_t kMaxFetchBytes = 16 << 20;
-  static constexpr std::int64_t kKeyMissing = -2;  // PTTL's reply for a key that does not exist
+  static constexpr std::int64_t kTtlOfMissingKey =
+      -2;  // PTTL's reply for a key that does not exist
 
   [[nodiscard]] Error make_read_error(const std::string& why) const {
-    return Error{current_master().name() + " can't be read: " + why};
+    return Error{current_master().address_text() + " can't be read: " + why};
   }
 
   // Sends a command to the master that is being scanned, and returns the reply.
-  [[nodiscard]] Result<resp::Value> ask(const std::vector<std::string>& words) {
-    return current_master().ask(words, timeout_ms_);
+  [[nodiscard]] Result<resp::Value> call_current_master(const std::vector<std::string>& words) {
+    return current_master().call(words, timeout_ms_);
   }
 
   // Reads the current master's databases, run id and functions. A Seshat node is first sent
@@ -188,41 +193,43 @@ class RunningServerKeys final : public backup::Source {
   // that the node does not lead.
   [[nodiscard]] Result<void> read_server_metadata() {
     if (current_master().is_seshat()) {
-      for (const char* command : {"READONLY", "SESHAT.FORWARD"}) (void)ask({command});
+      for (const char* command : {"READONLY", "SESHAT.FORWARD"})
+        (void)call_current_master({command});
     }
-    const Result<resp::Value> keyspace = ask({"INFO", "keyspace"});
+    const Result<resp::Value> keyspace = call_current_master({"INFO", "keyspace"});
     if (!keyspace) return keyspace.error();
-    for (const detail::DatabaseSize& found : detail::databases_in_info(keyspace->text)) {
-      if (options_.source.database && found.database != database()) continue;
-      if (found.database != database())
-        databases_.push_back({databases_[database_index_].master, found.database});
+    for (const detail::DatabaseSize& found : detail::parse_keyspace_info(keyspace->text)) {
+      if (options_.source.database && found.database != current_database()) continue;
+      if (found.database != current_database())
+        databases_.push_back({databases_[database_index_].master_index, found.database});
       info_.key_count += found.key_count;
     }
     if (const std::string id = current_master().info_value("run_id"); !id.empty())
       run_id_ += id + current_master().keyspace_id;
-    return read_functions();
+    return read_function_libraries();
   }
 
   // Ends the scan, and fails if slots have moved since it began. A key would be missed if it moved
   // to a master that was already scanned.
   [[nodiscard]] Result<bool> finish_scan() {
-    const Result<std::vector<Master>> now = source_.masters();
+    const Result<std::vector<MasterConnection>> now = source_.connect_to_masters();
     if (!now) return now.error();
-    if (std::ranges::equal(*now, masters_, {}, &Master::keyspace_id, &Master::keyspace_id))
-      return end();
+    if (std::ranges::equal(*now, masters_, {}, &MasterConnection::keyspace_id,
+                           &MasterConnection::keyspace_id))
+      return end_of_input_result();
     return Error{"slots of the cluster have moved, so keys may be missing"};
   }
 
   // Reads the server's function libraries (Redis 7 and later). An error reply is only recorded,
   // because the ACL user may be allowed to read keys but not functions.
-  [[nodiscard]] Result<void> read_functions() {
-    const Result<resp::Value> reply = current_master().client->ask(
-        {"FUNCTION", "LIST", "WITHCODE"}, detail::deadline_in_ms(timeout_ms_));
+  [[nodiscard]] Result<void> read_function_libraries() {
+    const Result<resp::Value> reply = current_master().client->call(
+        {"FUNCTION", "LIST", "WITHCODE"}, detail::deadline_after_ms(timeout_ms_));
     if (!reply) return make_read_error(reply.error().text);
     const bool has_functions = !reply->text.starts_with("ERR unknown command");
     if (reply->kind == resp::Kind::kError && has_functions) function_list_error_ = reply->text;
     for (const resp::Value& library : reply->elements) {
-      libraries_.push_back(detail::cell(library, "library_code"));
+      function_libraries_.push_back(detail::field_as_text(library, "library_code"));
     }
     return {};
   }
@@ -233,20 +240,20 @@ class RunningServerKeys final : public backup::Source {
     std::string requests;
     for (const std::string& key : keys) resp::append_command(requests, {command, key});
     auto replies = current_master().client->send_pipeline(std::move(requests), keys.size(),
-                                                          detail::deadline_in_ms(timeout_ms_));
+                                                          detail::deadline_after_ms(timeout_ms_));
     return replies ? std::move(replies) : make_read_error(replies.error().text);
   }
 
-  // Returns each key's expiry time in Unix milliseconds: -1 if the key never expires, kKeyMissing
+  // Returns each key's expiry time in Unix milliseconds: -1 if the key never expires, kTtlOfMissingKey
   // if the key does not exist. Servers before Redis 7 lack PEXPIRETIME, so PTTL is used, and the
   // times may be late by the duration of the request. Fails on an error reply.
-  [[nodiscard]] Result<std::vector<std::int64_t>> expiry_times(
+  [[nodiscard]] Result<std::vector<std::int64_t>> fetch_expiry_times(
       const std::vector<std::string>& keys) {
     Result<std::vector<resp::Value>> replies = request_for_each_key(keys, "PEXPIRETIME");
     std::int64_t since_ms = 0;
     if (replies && !replies->empty() && replies->front().kind == resp::Kind::kError) {
       replies = request_for_each_key(keys, "PTTL");
-      since_ms = static_cast<std::int64_t>(LeaderClock::wall_ms());
+      since_ms = static_cast<std::int64_t>(LeaderClock::system_time_ms());
     }
     if (!replies) return replies.error();
     std::vector<std::int64_t> times;
@@ -258,25 +265,29 @@ class RunningServerKeys final : public backup::Source {
   }
 
   // Returns the number of the source database that is being read.
-  [[nodiscard]] std::uint32_t database() const { return databases_[database_index_].database; }
-  [[nodiscard]] const Master& current_master() const {
-    return masters_[databases_[database_index_].master];
+  [[nodiscard]] std::uint32_t current_database() const {
+    return databases_[database_index_].database;
+  }
+  [[nodiscard]] const MasterConnection& current_master() const {
+    return masters_[databases_[database_index_].master_index];
   }
 
   // Sends the next SCAN, and appends the keys that it returns to `unfetched_keys_`. Returns false when all
   // databases have been scanned.
   [[nodiscard]] Result<bool> read_scan_page() {
-    if (std::exchange(has_scan_begun_, true) && cursor_ == "0" &&
+    if (std::exchange(has_scan_begun_, true) && scan_cursor_ == "0" &&
         ++database_index_ == databases_.size()) {
       --database_index_;
       return false;
     }
-    if (selected_database_by_master_[databases_[database_index_].master] != database()) {
-      const Result<resp::Value> selected = ask({"SELECT", std::to_string(database())});
+    if (selected_database_by_master_[databases_[database_index_].master_index] !=
+        current_database()) {
+      const Result<resp::Value> selected =
+          call_current_master({"SELECT", std::to_string(current_database())});
       if (!selected) return selected.error();
-      selected_database_by_master_[databases_[database_index_].master] = database();
+      selected_database_by_master_[databases_[database_index_].master_index] = current_database();
     }
-    const Result<resp::Value> page = ask({"SCAN", cursor_, "COUNT", "1000"});
+    const Result<resp::Value> page = call_current_master({"SCAN", scan_cursor_, "COUNT", "1000"});
     if (!page) return page.error();
     if (page->elements.size() != 2) return make_read_error("the reply to SCAN is invalid");
     std::vector<std::string> names;
@@ -285,7 +296,7 @@ class RunningServerKeys final : public backup::Source {
     if (!sizes) return sizes.error();
     const auto types = request_for_each_key(names, "TYPE");
     if (!types) return types.error();
-    const auto times = expiry_times(names);
+    const auto times = fetch_expiry_times(names);
     if (!times) return times.error();
     for (std::size_t i = 0; i < names.size(); ++i) {
       const resp::Value& size = (*sizes)[i];
@@ -302,7 +313,7 @@ class RunningServerKeys final : public backup::Source {
           continue;
         }
       }
-      if (expires_at_ms != kKeyMissing) {
+      if (expires_at_ms != kTtlOfMissingKey) {
         const auto size_bytes = is_string ? static_cast<std::size_t>(size.integer) : 0;
         unfetched_keys_.push_back({std::move(names[i]), size_bytes, {}, !is_string, {}});
         if (expires_at_ms >= 0) {
@@ -310,16 +321,16 @@ class RunningServerKeys final : public backup::Source {
         }
       }
     }
-    cursor_ = page->elements[0].text;
+    scan_cursor_ = page->elements[0].text;
     return true;
   }
 
   // Fetches the values of the next batch of `unfetched_keys_` from the source, with GET or DUMP.
-  [[nodiscard]] Result<void> read_values() {
-    std::vector<Key> keys;
+  [[nodiscard]] Result<void> fetch_value_batch() {
+    std::vector<ScannedKey> keys;
     std::string requests;
     for (std::size_t size_bytes = 0; !unfetched_keys_.empty() && size_bytes < kMaxFetchBytes;) {
-      Key key = std::move(unfetched_keys_.back());
+      ScannedKey key = std::move(unfetched_keys_.back());
       unfetched_keys_.pop_back();
       // Fetch a collection in a batch of its own, because its size is not known in advance.
       if (key.is_collection && !keys.empty()) {
@@ -331,7 +342,7 @@ class RunningServerKeys final : public backup::Source {
       keys.push_back(std::move(key));
     }
     auto values = current_master().client->send_pipeline(std::move(requests), keys.size(),
-                                                         detail::deadline_in_ms(timeout_ms_));
+                                                         detail::deadline_after_ms(timeout_ms_));
     if (!values) return make_read_error(values.error().text);
     for (std::size_t i = 0; i < keys.size(); ++i) {
       resp::Value& value = (*values)[i];
@@ -355,7 +366,7 @@ class RunningServerKeys final : public backup::Source {
       }
       if (fetched_keys_.empty()) {
         if (unfetched_keys_.empty()) return false;
-        if (Result<void> done = read_values(); !done) return done.error();
+        if (Result<void> done = fetch_value_batch(); !done) return done.error();
         continue;
       }
       current_key_ = std::move(fetched_keys_.back());
@@ -363,15 +374,15 @@ class RunningServerKeys final : public backup::Source {
       if (!current_key_.is_collection) break;
       const auto type =
           static_cast<std::uint8_t>(current_key_.value.empty() ? 0 : current_key_.value[0]);
-      if (!backup::RdbElementReader::type_of(type,
-                                             backup::dump_payload_version(current_key_.value))) {
+      if (!backup::RdbElementReader::collection_type_of(
+              type, backup::dump_payload_version(current_key_.value))) {
         unsupported_types_.add("encoding " + std::to_string(type), current_key_.name);
         continue;
       }
       dump_parser_ = std::make_unique<DumpParser>(current_key_.value);
     }
-    record = {database(), backup::Type::kString, current_key_.name, current_key_.value,
-              current_key_.expires_at_ms};
+    record = {current_database(), backup::RecordType::kString, current_key_.name,
+              current_key_.value, current_key_.expires_at_ms};
     return true;
   }
 
@@ -379,36 +390,37 @@ class RunningServerKeys final : public backup::Source {
   // left.
   [[nodiscard]] Result<bool> next_collection_record(backup::Record& record) {
     backup::RdbElementReader& elements = dump_parser_->elements;
-    const std::uint64_t before = elements.count();
-    const bool has_more = elements.next_record(elements_buffer_);
+    const std::uint64_t before = elements.elements_read();
+    const bool has_more = elements.next_record_value(elements_buffer_);
     if (!dump_parser_->input.is_valid())
       return make_read_error("DUMP " + current_key_.name + ": it is damaged");
-    const bool has_any = elements.count() != before;
-    record = {database(), elements.type(), current_key_.name, elements_buffer_,
+    const bool has_any = elements.elements_read() != before;
+    record = {current_database(), elements.type(), current_key_.name, elements_buffer_,
               current_key_.expires_at_ms};
     if (!has_more) dump_parser_.reset();
     return has_any;
   }
 
   const Options& options_;
-  const std::uint64_t timeout_ms_ = options_.answer_timeout_ms;
+  const std::uint64_t timeout_ms_ = options_.reply_timeout_ms;
   ImportSource source_;
-  std::vector<Master> masters_;
-  backup::Info info_;
+  std::vector<MasterConnection> masters_;
+  backup::BackupInfo info_;
   std::string run_id_;
-  std::vector<std::string> libraries_;  // function libraries that next() has not returned yet
+  std::vector<std::string>
+      function_libraries_;  // function libraries that next() has not returned yet
   std::string function_list_error_;
   std::vector<SourceDatabase> databases_;  // the databases to scan; at least one
   std::size_t database_index_ = 0;  // index in `databases_` of the database that is being scanned
   std::map<std::size_t, std::uint32_t>
       selected_database_by_master_;  // master index -> its selected database
-  std::string cursor_ = "0";
+  std::string scan_cursor_ = "0";
   bool has_scan_begun_ = false;  // whether a SCAN was sent, so that cursor "0" means the end
   // Keys from the last SCAN whose values have not been fetched yet, consumed from the back.
-  std::vector<Key> unfetched_keys_;
+  std::vector<ScannedKey> unfetched_keys_;
   // Keys from the last SCAN whose values have been fetched, consumed from the back.
-  std::vector<Key> fetched_keys_;
-  Key current_key_;
+  std::vector<ScannedKey> fetched_keys_;
+  ScannedKey current_key_;
   // The parser for the current key's collection; null if no elements remain.
   std::unique_ptr<DumpParser> dump_parser_;
   std::string elements_buffer_;  // buffer for the elements of the last record returned

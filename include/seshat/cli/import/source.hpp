@@ -32,7 +32,7 @@ namespace detail {
 
 // Returns the value of the line "name:value" in a reply of INFO, or an empty string if it is
 // missing.
-inline std::string value_in_info(const std::string& info, const std::string& name) {
+inline std::string parse_info_field(const std::string& info, const std::string& name) {
   const std::size_t found = info.find("\n" + name + ":");
   if (found == std::string::npos) return {};
   const std::size_t begin = found + name.size() + 2;
@@ -42,7 +42,7 @@ inline std::string value_in_info(const std::string& info, const std::string& nam
 }  // namespace detail
 
 // A connection to one source server of an import, normally a Redis master.
-struct Master {
+struct MasterConnection {
   HostPort address;
   std::unique_ptr<Client> client;
   std::string info = {};         // the server's reply to INFO
@@ -50,15 +50,19 @@ struct Master {
   // The first hash slot that this server owns in a Redis Cluster.
   std::int64_t first_slot = 0;
 
-  [[nodiscard]] std::string name() const { return join_address(address.host, address.port); }
+  [[nodiscard]] std::string address_text() const {
+    return join_address(address.host, address.port);
+  }
   [[nodiscard]] std::string info_value(const std::string& field) const {
-    return detail::value_in_info(info, field);
+    return detail::parse_info_field(info, field);
   }
   [[nodiscard]] std::uint64_t info_number(const std::string& field) const {
     return parse_number<std::uint64_t>(info_value(field)).value_or(0);
   }
   // Returns the master's replication offset: the bytes of writes that it has sent to replicas.
-  [[nodiscard]] std::uint64_t offset() const { return info_number("master_repl_offset"); }
+  [[nodiscard]] std::uint64_t replication_offset() const {
+    return info_number("master_repl_offset");
+  }
   // Returns whether `id` is the master's current or previous replication id.
   [[nodiscard]] bool has_replication_id(const std::string& id) const {
     return id == info_value("master_replid") || id == info_value("master_replid2");
@@ -66,42 +70,42 @@ struct Master {
   [[nodiscard]] bool is_seshat() const { return !info_value("seshat_version").empty(); }
 
   // Sends a request and returns the reply. An error reply is returned as an Error.
-  [[nodiscard]] Result<resp::Value> ask(const std::vector<std::string>& words,
-                                        std::uint64_t timeout_ms) const {
-    Result<resp::Value> reply = client->ask(words, detail::deadline_in_ms(timeout_ms));
+  [[nodiscard]] Result<resp::Value> call(const std::vector<std::string>& words,
+                                         std::uint64_t timeout_ms) const {
+    Result<resp::Value> reply = client->call(words, detail::deadline_after_ms(timeout_ms));
     if (reply && reply->kind != resp::Kind::kError) return reply;
-    return Error{name() + " can't be read: " +
+    return Error{address_text() + " can't be read: " +
                  (reply ? words.front() + ": " + reply->text : reply.error().text)};
   }
 };
 
 // The position in one master's replication stream up to which writes were applied.
-struct StreamPosition {
-  std::string keyspace_id;  // fingerprint of the master's slots and databases
-  std::string id = {};      // the master's replication id; empty: nothing was copied yet
+struct ReplicationPosition {
+  std::string keyspace_id;          // fingerprint of the master's slots and databases
+  std::string replication_id = {};  // the master's replication id; empty: nothing was copied yet
   std::uint64_t offset = 0;
   std::uint32_t database = 0;  // the database that the stream has selected at `offset`
 
   // Returns whether replication from `master` can resume at this position. The master must have the
   // same replication history up to this offset, and the later writes in its backlog.
-  [[nodiscard]] bool can_resume_from(const Master& master) const {
-    const std::uint64_t end = id == master.info_value("master_replid")
-                                  ? master.offset() + 1
+  [[nodiscard]] bool can_resume_from(const MasterConnection& master) const {
+    const std::uint64_t end = replication_id == master.info_value("master_replid")
+                                  ? master.replication_offset() + 1
                                   : master.info_number("second_repl_offset");
-    return master.has_replication_id(id) && offset < end &&
+    return master.has_replication_id(replication_id) && offset < end &&
            offset + 1 >= master.info_number("repl_backlog_first_byte_offset");
   }
   // Returns whether it is safe to replace the imported keys with a new copy from `master`. That is
   // unsafe if the master has a different replication history, or has restarted from an older RDB
   // file. The backlog reveals a restart: unlike a promoted replica, a restarted master has no
   // backlog from before its new replication id.
-  [[nodiscard]] bool is_safe_to_recopy_from(const Master& master) const {
+  [[nodiscard]] bool is_safe_to_recopy_from(const MasterConnection& master) const {
     const std::uint64_t end = master.info_number("second_repl_offset");
-    const bool is_older = id == master.info_value("master_replid2") && offset >= end &&
+    const bool is_older = replication_id == master.info_value("master_replid2") && offset >= end &&
                           master.info_number("repl_backlog_first_byte_offset") >= end;
-    return master.has_replication_id(id) && !is_older;
+    return master.has_replication_id(replication_id) && !is_older;
   }
-  friend bool operator==(const StreamPosition&, const StreamPosition&) = default;
+  friend bool operator==(const ReplicationPosition&, const ReplicationPosition&) = default;
 };
 
 // Finds the Redis servers that an import copies from, and connects to them.
@@ -109,45 +113,50 @@ class ImportSource {
  public:
   explicit ImportSource(const Options& options)
       : options_(options),
-        timeout_ms_(options.follows_source ? 3000
-                                           : std::max<std::uint64_t>(options.timeout_ms, 1000)),
+        timeout_ms_(options.follows_source
+                        ? 3000
+                        : std::max<std::uint64_t>(options.retry_timeout_ms, 1000)),
         known_addresses_{options.source.address} {}
 
-  [[nodiscard]] Result<Master, detail::Answer> connect(const HostPort& address) const {
+  [[nodiscard]] Result<MasterConnection, detail::CommandOutcome> connect(
+      const HostPort& address) const {
     const ServerUrl& url = options_.source;
-    Master server{address, std::make_unique<Client>()};
+    MasterConnection server{address, std::make_unique<Client>()};
     if (url.has_tls) {
-      const Result<void> ready =
-          server.client->use_tls(options_.source_tls, detail::expected_certificate_host(address));
-      if (!ready) return detail::Answer{kBadUsage, ready.error().text};
+      const Result<void> ready = server.client->enable_tls(
+          options_.source_tls, detail::expected_certificate_host(address));
+      if (!ready) return detail::CommandOutcome{kBadUsage, ready.error().text};
     }
     const Login login{.password = url.password,
                       .user = url.user.empty() ? "default" : url.user,
                       .password_hint = "set REDISCLI_AUTH in the environment"};
     const Result<void> reached =
-        server.client->connect(address, detail::deadline_in_ms(timeout_ms_), login);
+        server.client->connect(address, detail::deadline_after_ms(timeout_ms_), login);
     if (!reached)
-      return detail::Answer{kNotReachable, "can't reach " + server.name() + ": " +
-                                               reached.error().text +
-                                               connection_error_hint(reached.error().text)};
-    const Result<resp::Value> info = server.ask({"INFO"}, timeout_ms_);
-    if (!info) return detail::Answer{kRefused, info.error().text};
+      return detail::CommandOutcome{kNotReachable, "can't reach " + server.address_text() + ": " +
+                                                       reached.error().text +
+                                                       connection_error_hint(reached.error().text)};
+    const Result<resp::Value> info = server.call({"INFO"}, timeout_ms_);
+    if (!info) return detail::CommandOutcome{kRefused, info.error().text};
     server.info = info->text;
     if (server.info_value("redis_mode") == "sentinel" ||
         server.info_value("server_mode") == "sentinel")
-      return detail::Answer{kRefused, server.name() + " is a Sentinel: name its master instead"};
+      return detail::CommandOutcome{
+          kRefused, server.address_text() + " is a Sentinel: name its master instead"};
     const std::string version = server.info_value("redis_version");
     if (options_.follows_source &&
         parse_number<int>(version.substr(0, version.find('.'))).value_or(0) < 7) {
-      return detail::Answer{kRefused, server.name() + " has Redis " + version +
-                                          ", which replicates relative expiry times. Upgrade it to "
-                                          "7, or import without --follow"};
+      return detail::CommandOutcome{kRefused,
+                                    server.address_text() + " has Redis " + version +
+                                        ", which replicates relative expiry times. Upgrade it to "
+                                        "7, or import without --follow"};
     }
-    for (const detail::DatabaseSize& found : detail::databases_in_info(server.info)) {
+    for (const detail::DatabaseSize& found : detail::parse_keyspace_info(server.info)) {
       if (!options_.assumes_one_database || found.database == 0) continue;
-      return detail::Answer{
-          kRefused, server.name() + " also has keys in database " + std::to_string(found.database) +
-                        ": name the one to copy, as in redis://" + server.name() + "/0"};
+      return detail::CommandOutcome{
+          kRefused, server.address_text() + " also has keys in database " +
+                        std::to_string(found.database) + ": name the one to copy, as in redis://" +
+                        server.address_text() + "/0"};
     }
     server.keyspace_id = url.database ? "db" + std::to_string(*url.database) : "all";
     return server;
@@ -156,16 +165,17 @@ class ImportSource {
   // Connects to all masters of the source, and returns them in the order of their slots. `copied`
   // holds the replication positions imported so far. Fails if one of those positions matches no
   // master, because an unrelated server may have taken over an address.
-  [[nodiscard]] Result<std::vector<Master>> masters(
-      const std::vector<StreamPosition>& copied = {}) {
+  [[nodiscard]] Result<std::vector<MasterConnection>> connect_to_masters(
+      const std::vector<ReplicationPosition>& copied = {}) {
     std::string problem;
     for (std::size_t i = 0; i < known_addresses_.size(); ++i) {  // the loop may add addresses
       auto server = connect(known_addresses_[i]);
-      Result<std::vector<Master>> found =
-          server ? masters_of(*std::move(server)) : Error{server.error().problem};
-      const auto is_continued = [&](const StreamPosition& at) {
-        return std::ranges::any_of(
-            *found, [&](const Master& master) { return at.is_safe_to_recopy_from(master); });
+      Result<std::vector<MasterConnection>> found =
+          server ? discover_masters_via(*std::move(server)) : Error{server.error().error_message};
+      const auto is_continued = [&](const ReplicationPosition& at) {
+        return std::ranges::any_of(*found, [&](const MasterConnection& master) {
+          return at.is_safe_to_recopy_from(master);
+        });
       };
       if (found && std::ranges::all_of(copied, is_continued)) {
         std::swap(known_addresses_.front(), known_addresses_[i]);
@@ -183,13 +193,13 @@ class ImportSource {
   // Returns what the operator must do before pausing `master`, or an empty string if pausing is
   // safe. Sentinel treats a paused master as dead and promotes a replica, whose writes the import
   // would miss.
-  [[nodiscard]] std::string why_unsafe_to_pause(const Master& master) const {
+  [[nodiscard]] std::string why_unsafe_to_pause(const MasterConnection& master) const {
     if (master.info_value("cluster_enabled") == "1") return {};
-    const auto listeners = master.ask({"PUBSUB", "NUMSUB", "__sentinel__:hello"}, timeout_ms_);
+    const auto listeners = master.call({"PUBSUB", "NUMSUB", "__sentinel__:hello"}, timeout_ms_);
     if (!listeners) return "can't tell whether Sentinel watches it: " + listeners.error().text;
     if (listeners->elements.size() < 2 || listeners->elements[1].integer == 0) return {};
-    const std::string watched = "Sentinel watches " + master.name();
-    const std::vector<HostPort> replicas = replicas_of(master);
+    const std::string watched = "Sentinel watches " + master.address_text();
+    const std::vector<HostPort> replicas = replica_addresses(master);
     if (replicas.empty())
       return watched +
              ", which has no replica, so one may have taken over. Name the current master, or stop "
@@ -218,29 +228,31 @@ class ImportSource {
 
   // Returns the servers to import from: all masters if `server` is part of a Redis Cluster,
   // otherwise `server` itself.
-  [[nodiscard]] Result<std::vector<Master>> masters_of(Master server) {
+  [[nodiscard]] Result<std::vector<MasterConnection>> discover_masters_via(
+      MasterConnection server) {
     if (server.info_value("cluster_enabled") == "1" && !server.is_seshat())
-      return masters_of_cluster(server);
+      return connect_to_cluster_masters(server);
     if (options_.follows_source || options_.finishes_import) {
       if (server.is_seshat())
-        return Error{server.name() + " is a node of Seshat; --follow is for Redis and Valkey"};
+        return Error{server.address_text() +
+                     " is a node of Seshat; --follow is for Redis and Valkey"};
       remember_master_and_replicas(server);
       if (server.info_value("role") != "master")
-        return Error{server.name() + " is a replica, and its master can't be reached"};
+        return Error{server.address_text() + " is a replica, and its master can't be reached"};
     }
     if (!server.is_seshat() && server.info_value("master_link_status") == "down") {
-      return Error{server.name() +
+      return Error{server.address_text() +
                    " is a replica that has lost its master, so keys may be missing: name the "
                    "master, or run REPLICAOF NO ONE"};
     }
-    std::vector<Master> one;
+    std::vector<MasterConnection> one;
     one.push_back(std::move(server));
     return one;
   }
 
   // Returns the addresses of the server's replicas, from INFO lines such as
   // "slave0:ip=10.0.0.2,port=6379,state=online". Skips `seshat import` links, which have port 0.
-  [[nodiscard]] static std::vector<HostPort> replicas_of(const Master& server) {
+  [[nodiscard]] static std::vector<HostPort> replica_addresses(const MasterConnection& server) {
     std::vector<HostPort> replicas;
     for (int i = 0;; ++i) {
       const std::string replica = server.info_value("slave" + std::to_string(i));
@@ -250,14 +262,15 @@ class ImportSource {
       if (port != 0) replicas.push_back({std::string(words[1]), port});
     }
   }
-  void remember_master_and_replicas(const Master& server) {
+  void remember_master_and_replicas(const MasterConnection& server) {
     remember_address({server.info_value("master_host"),
                       static_cast<std::uint16_t>(server.info_number("master_port"))});
-    for (const HostPort& replica : replicas_of(server)) remember_address(replica);
+    for (const HostPort& replica : replica_addresses(server)) remember_address(replica);
   }
 
-  [[nodiscard]] Result<std::vector<Master>> masters_of_cluster(const Master& node) {
-    const Result<resp::Value> slots = node.ask({"CLUSTER", "SLOTS"}, timeout_ms_);
+  [[nodiscard]] Result<std::vector<MasterConnection>> connect_to_cluster_masters(
+      const MasterConnection& node) {
+    const Result<resp::Value> slots = node.call({"CLUSTER", "SLOTS"}, timeout_ms_);
     if (!slots) return slots.error();
     std::map<std::pair<std::int64_t, std::int64_t>, HostPort> ranges;
     for (const resp::Value& range : slots->elements) {
@@ -270,38 +283,40 @@ class ImportSource {
         ranges.try_emplace({range.elements[0].integer, range.elements[1].integer}, address);
       }
     }
-    std::vector<Master> masters;
+    std::vector<MasterConnection> masters;
     std::int64_t last_slot = -1;
     for (const auto& [range, address] : ranges) {
       if (last_slot >= kSlotCount || range.first != last_slot + 1) break;
       last_slot = range.second;
-      auto master = std::ranges::find(masters, address, &Master::address);
+      auto master = std::ranges::find(masters, address, &MasterConnection::address);
       if (master == masters.end()) {
-        Result<Master> reached = connect_to_slot_owner(address);
+        Result<MasterConnection> reached = connect_to_slot_owner(address);
         if (!reached) return reached.error();
         reached->first_slot = range.first;
         master = masters.insert(master, *std::move(reached));
       }
-      master->keyspace_id = hex_16(fnv1a(master->keyspace_id + std::to_string(range.first) + "-" +
-                                         std::to_string(range.second)));
+      master->keyspace_id = to_padded_hex(fnv1a(master->keyspace_id + std::to_string(range.first) +
+                                                "-" + std::to_string(range.second)));
     }
     if (last_slot == kSlotCount - 1) return masters;
-    return Error{node.name() + " knows no master for some slots: see redis-cli --cluster check"};
+    return Error{node.address_text() +
+                 " knows no master for some slots: see redis-cli --cluster check"};
   }
 
   // Connects to a master of a Redis Cluster. Fails if any of the master's slots are migrating. The
   // check is made here because other nodes do not report that migration.
-  [[nodiscard]] Result<Master> connect_to_slot_owner(const HostPort& address) const {
+  [[nodiscard]] Result<MasterConnection> connect_to_slot_owner(const HostPort& address) const {
     auto master = connect(address);
-    if (!master) return Error{master.error().problem + "; it is a master of the cluster"};
+    if (!master) return Error{master.error().error_message + "; it is a master of the cluster"};
     if (master->info_value("role") != "master")
-      return Error{master->name() + " is no longer a master"};
-    const Result<resp::Value> nodes = master->ask({"CLUSTER", "NODES"}, timeout_ms_);
+      return Error{master->address_text() + " is no longer a master"};
+    const Result<resp::Value> nodes = master->call({"CLUSTER", "NODES"}, timeout_ms_);
     if (!nodes) return nodes.error();
     if (nodes->text.find("->-") == std::string::npos &&
         nodes->text.find("-<-") == std::string::npos)
       return *std::move(master);
-    return Error{"slots of " + master->name() + " are being moved: wait until that has ended"};
+    return Error{"slots of " + master->address_text() +
+                 " are being moved: wait until that has ended"};
   }
 
   void remember_address(const HostPort& address) {

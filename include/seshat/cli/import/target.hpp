@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import/target.hpp - sends commands to the shards of a cluster, each exactly once.
 //
-//   add() ──> a queue for each shard ── flush() ──> SESHAT.IMPORT APPLY (kv/commands/import.hpp)
+//   queue_command() ──> a queue for each shard ── flush() ──> SESHAT.IMPORT APPLY (kv/commands/import.hpp)
 //
 // Each shard's progress record says up to which offset it has applied the writes of each master.
 // After a crash, shards may differ. The writes are then read again from the lowest offset, and each
@@ -45,16 +45,16 @@ inline constexpr std::string_view kFailedWriteAdvice =
 struct ImportProgress {
   // Whether the shard has the initial copy of all keys, and all writes up to `positions`.
   bool is_copy_complete = false;
-  std::vector<StreamPosition> positions;  // the replication position for each source master
-  bool has_skipped_data = false;          // whether --skip-unsupported has skipped keys or writes
+  std::vector<ReplicationPosition> positions;  // the replication position for each source master
+  bool has_skipped_data = false;  // whether --skip-unsupported has skipped keys or writes
 
   // Serializes this progress record. `batch` is a batch id that makes the text unique.
-  [[nodiscard]] std::string text(const std::string& batch) const {
+  [[nodiscard]] std::string serialize(const std::string& batch) const {
     std::ostringstream out;
     out << (is_copy_complete ? "following " : "copying ") << batch
         << (has_skipped_data ? "+gaps" : "");
-    for (const auto& [keyspace_id, id, offset, database] : positions)
-      out << ' ' << keyspace_id << ' ' << id << ' ' << offset << ' ' << database;
+    for (const auto& [keyspace_id, replication_id, offset, database] : positions)
+      out << ' ' << keyspace_id << ' ' << replication_id << ' ' << offset << ' ' << database;
     return out.str();
   }
   [[nodiscard]] static ImportProgress parse(const std::string& text) {
@@ -63,7 +63,8 @@ struct ImportProgress {
     std::string word;
     for (int words = text.starts_with("failed ") ? 3 : 2; words > 0; --words) in >> word;
     progress.has_skipped_data = word.ends_with("+gaps");
-    for (StreamPosition at; in >> at.keyspace_id >> at.id >> at.offset >> at.database;)
+    for (ReplicationPosition at;
+         in >> at.keyspace_id >> at.replication_id >> at.offset >> at.database;)
       progress.positions.push_back(at);
     return progress;
   }
@@ -73,14 +74,15 @@ struct ImportProgress {
 class ImportTarget {
  public:
   struct QueuedCommand {
-    std::string words;         // RESP bulk strings: database, argument count, then the arguments
-    std::size_t count = 0;     // number of bulk strings in `words`
+    std::string
+        encoded_arguments;  // RESP bulk strings: database, argument count, then the arguments
+    std::size_t argument_count = 0;  // number of bulk strings in `words`
     std::uint64_t offset = 0;  // replication offset after the command; 0 during the initial copy
     std::uint32_t database = 0;
   };
   // The import state of one shard of the target cluster.
   struct Shard {
-    std::string slot;  // any slot of the shard, used to route requests to it
+    std::string routing_slot;  // any slot of the shard, used to route requests to it
     // The shard's serialized progress record; empty: no import is in progress.
     std::string progress_text = {};
     ImportProgress progress = {};
@@ -91,7 +93,7 @@ class ImportTarget {
   ImportTarget(const Options& options, std::ostream& err)
       : cluster_(target_options(options), err), target_database_(options.target_database) {}
 
-  [[nodiscard]] RunningCluster& cluster() { return cluster_; }
+  [[nodiscard]] ClusterWriter& cluster() { return cluster_; }
   [[nodiscard]] const std::vector<Shard>& shards() const { return shards_; }
   [[nodiscard]] const kv::Limits& limits() const { return limits_; }
   // Returns the number of shards that store an import progress record.
@@ -106,29 +108,30 @@ class ImportTarget {
     if (!shards) return shards.error();
     shard_map_at_open_ = flatten_shard_map(*shards);
     for (const resp::Value& shard : shards->elements) {
-      const resp::Value* slots = detail::field(shard, "slots");
+      const resp::Value* slots = detail::find_field(shard, "slots");
       if (slots == nullptr || slots->elements.empty())
-        return Error{"shard " + detail::cell(shard, "shard") +
+        return Error{"shard " + detail::field_as_text(shard, "shard") +
                      " has no slots, which --follow needs: import first, and reshard afterwards"};
       for (std::size_t i = 1; i < slots->elements.size(); i += 2)
         shard_by_last_slot_[static_cast<std::uint64_t>(slots->elements[i].integer)] =
             shards_.size();
-      if (const resp::Value* databases = detail::field(shard, "databases")) {
+      if (const resp::Value* databases = detail::find_field(shard, "databases")) {
         for (const resp::Value& database : databases->elements)
           shard_by_database_[database.integer] = shards_.size();
       }
-      shards_.push_back({detail::cell(shard, "first-slot")});
+      shards_.push_back({detail::field_as_text(shard, "first-slot")});
     }
     if (!shard_by_last_slot_.contains(kSlotCount - 1))
       return Error{"the cluster does not know its shards yet; try again"};
     const Result<resp::Value> limits = cluster_.call({"CONFIG", "GET", "limits.max_*"});
     if (!limits) return limits.error();
     const auto limit = [&](const std::string& name) {
-      return parse_number<std::size_t>(detail::cell(*limits, "limits.max_" + name + "_size_bytes"))
+      return parse_number<std::size_t>(
+                 detail::field_as_text(*limits, "limits.max_" + name + "_size_bytes"))
           .value_or(0);
     };
     limits_ = {limit("key"), limit("value"), limit("request")};
-    const Result<bool> read = read_progress_records();
+    const Result<bool> read = reload_progress_records();
     return read ? check_no_other_import() : read.error();
   }
 
@@ -138,7 +141,7 @@ class ImportTarget {
     const Shard& shard = shards_.front();
     if (shard.progress_text.empty()) return {};
     const std::string database = std::to_string(target_database_.value_or(0));
-    Words words{"SESHAT.IMPORT", target_database_ ? "APPLYDB" : "APPLY", shard.slot,
+    Words words{"SESHAT.IMPORT", target_database_ ? "APPLYDB" : "APPLY", shard.routing_slot,
                 shard.progress_text, shard.progress_text};
     if (target_database_) words.emplace_back(database);
     std::string request;
@@ -146,7 +149,7 @@ class ImportTarget {
     const auto replies = cluster_.call_pipelined(request, 1);
     if (!replies) return replies.error();
     if (detail::error_code_of(replies->front()) != "OTHERIMPORT") return {};
-    return Error{detail::user_error_text(replies->front().text, {}) +
+    return Error{detail::error_text_for_user(replies->front().text, {}) +
                  "; --finish needs the same --into as its --follow"};
   }
 
@@ -156,15 +159,16 @@ class ImportTarget {
     const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
     if (flatten_shard_map(*shards) == shard_map_at_open_) return {};
-    (void)set_progress_records(ImportProgress{});
+    (void)write_progress_records(ImportProgress{});
     return Error{"keys have moved to other shards since this command began; start it again"};
   }
 
   // Reloads each shard's import progress record. Returns whether another process has changed any.
-  [[nodiscard]] Result<bool> read_progress_records() {
+  [[nodiscard]] Result<bool> reload_progress_records() {
     bool has_changed = false;
     for (Shard& shard : shards_) {
-      const Result<resp::Value> progress = cluster_.call({"SESHAT.IMPORT", "MARK", shard.slot});
+      const Result<resp::Value> progress =
+          cluster_.call({"SESHAT.IMPORT", "MARK", shard.routing_slot});
       if (!progress) return progress.error();
       has_changed =
           std::exchange(shard.progress_text, progress->text) != progress->text || has_changed;
@@ -180,13 +184,13 @@ class ImportTarget {
   // Discards the queued commands, and stores the progress record `progress` in all shards. A record
   // without replication positions ends the import. If `progress` is nullopt, each shard keeps its
   // positions, but from now on refuses delayed batches of an earlier importer.
-  [[nodiscard]] Result<void> set_progress_records(const std::optional<ImportProgress>& progress) {
+  [[nodiscard]] Result<void> write_progress_records(const std::optional<ImportProgress>& progress) {
     std::vector<Batch> batches;
     for (Shard& shard : shards_) {
       shard.queue.clear();
       batches.push_back({&shard, progress.value_or(shard.progress)});
     }
-    return send(std::move(batches));
+    return send_batches(std::move(batches));
   }
 
   // ---- Commands. Between two calls of flush(), all must come from the same master.
@@ -194,20 +198,21 @@ class ImportTarget {
   // The source of a write. `offset` is the master's replication offset after the write, or 0 if the
   // write belongs to the initial copy of all keys.
   struct WriteOrigin {
-    std::size_t master = 0;
+    std::size_t master_index = 0;
     std::uint64_t offset = 0;
     std::uint32_t database = 0;
   };
 
   // Queues an imported command for the shards that must execute it.
-  [[nodiscard]] Result<void> add(const Command& command, Args args, const WriteOrigin& origin) {
+  [[nodiscard]] Result<void> queue_command(const Command& command, Args args,
+                                           const WriteOrigin& origin) {
     if (const auto excess = kv::too_large(command, args, limits_);
         excess != kv::TooLarge::kNothing) {
       return Error{kv::too_large_text(excess, limits_).substr(4)};
     }
-    if (target_database_ && command.reach == Reach::kEverything) {
+    if (target_database_ && command.access_scope == AccessScope::kEverything) {
       const Words flush = {"FLUSHDB"};
-      return add(*kv::find(flush), flush, origin);
+      return queue_command(*kv::find(flush), flush, origin);
     }
     const std::uint32_t database = target_database_.value_or(origin.database);
     const auto database_shard = shard_by_database_.find(database);
@@ -215,39 +220,39 @@ class ImportTarget {
       return Error{"the cluster has no database " + std::to_string(database) +
                    ": raise client.databases on every node"};
     }
-    if (shards_.size() == 1) return queue(0, args, origin);
-    if (command.reach == Reach::kEverything ||
-        (command.reach == Reach::kDatabase && database == 0)) {
-      for (std::size_t i = 0; i < shards_.size(); ++i) (void)queue(i, args, origin);
+    if (shards_.size() == 1) return queue_for_shard(0, args, origin);
+    if (command.access_scope == AccessScope::kEverything ||
+        (command.access_scope == AccessScope::kDatabase && database == 0)) {
+      for (std::size_t i = 0; i < shards_.size(); ++i) (void)queue_for_shard(i, args, origin);
       return {};
     }
-    const std::string_view problem = key_scope::shard_scope_error(command, args, database != 0);
+    const std::string_view problem = key_scope::cross_shard_error(command, args, database != 0);
     if (!problem.empty()) return Error{std::string(problem.substr(4))};
-    return database != 0 ? queue(database_shard->second, args, origin)
+    return database != 0 ? queue_for_shard(database_shard->second, args, origin)
                          : queue_by_key_slots(command, args, origin);
   }
 
-  void note_skipped_write() {
+  void record_skipped_write() {
     for (Shard& shard : shards_) shard.progress.has_skipped_data = true;
   }
   [[nodiscard]] bool is_batch_full() const {
-    return queued_bytes_ >= kBatchBytes || queued_commands_ >= kMaxBatchCommands;
+    return queued_bytes_ >= kTargetBatchBytes || queued_command_count_ >= kMaxBatchCommands;
   }
 
   // Sends the queued commands to the shards. Each shard advances its replication position for
   // `master` to at least `reached`. Pass null during the initial copy, which has no positions.
   [[nodiscard]] Result<void> flush(std::size_t master = 0,
-                                   const StreamPosition* reached = nullptr) {
-    queued_commands_ = queued_bytes_ = 0;
+                                   const ReplicationPosition* reached = nullptr) {
+    queued_command_count_ = queued_bytes_ = 0;
     for (;;) {
       std::vector<Batch> batches;
       for (Shard& shard : shards_) {
         Batch batch = next_batch(shard, master, reached);
-        if (batch.count != 0 || batch.progress.positions != shard.progress.positions)
+        if (batch.command_count != 0 || batch.progress.positions != shard.progress.positions)
           batches.push_back(std::move(batch));
       }
       if (batches.empty()) return {};
-      if (Result<void> sent = send(std::move(batches)); !sent) return sent;
+      if (Result<void> sent = send_batches(std::move(batches)); !sent) return sent;
     }
   }
 
@@ -258,7 +263,7 @@ class ImportTarget {
     for (const resp::Value& shard : shards.elements) {
       for (const char* name : {"slots", "databases"}) {
         numbers.push_back(-1);
-        if (const resp::Value* list = detail::field(shard, name)) {
+        if (const resp::Value* list = detail::find_field(shard, name)) {
           for (const resp::Value& each : list->elements) numbers.push_back(each.integer);
         }
       }
@@ -266,21 +271,21 @@ class ImportTarget {
     return numbers;
   }
 
-  static constexpr std::size_t kBatchBytes = 1 << 20;
+  static constexpr std::size_t kTargetBatchBytes = 1 << 20;
   static constexpr std::size_t kMaxBatchCommands = 2048;
 
   // The commands that are sent to one shard together, and the import's progress after them.
   struct Batch {
     Shard* shard;
     ImportProgress progress;
-    std::size_t count = 0;  // number of commands, taken from the front of the shard's queue
-    std::string text = {};  // the serialized form of `progress`
+    std::size_t command_count = 0;  // number of commands, taken from the front of the shard's queue
+    std::string progress_text = {};  // the serialized form of `progress`
   };
 
   // Returns the options for the target cluster, with `force` set. With --follow, requests are
   // retried for a day, so that the import survives an outage of the cluster.
   [[nodiscard]] static Options target_options(Options options) {
-    if (options.follows_source) options.timeout_ms = 86'400'000;
+    if (options.follows_source) options.retry_timeout_ms = 86'400'000;
     options.force = true;
     return options;
   }
@@ -290,7 +295,7 @@ class ImportTarget {
   [[nodiscard]] Result<void> queue_by_key_slots(const Command& command, Args args,
                                                 const WriteOrigin& origin) {
     const bool has_counted_pairs = command.keys.numkeys_step() == 2;  // true for MSETEX
-    const bool is_divisible = command.reach == Reach::kEachKey || has_counted_pairs;
+    const bool is_divisible = command.access_scope == AccessScope::kEachKey || has_counted_pairs;
     std::map<std::size_t, Words> parts;
     for_each_key_position(command, args, [&](std::size_t at) {
       Words& part =
@@ -301,7 +306,7 @@ class ImportTarget {
            args.subspan(at, static_cast<std::size_t>(command.keys.step)))
         part.push_back(word);
     });
-    if (parts.size() == 1) return queue(parts.begin()->first, args, origin);
+    if (parts.size() == 1) return queue_for_shard(parts.begin()->first, args, origin);
     if (!is_divisible)
       return Error{
           "its keys belong to different shards: give them one hash tag, or use a cluster with one "
@@ -313,31 +318,33 @@ class ImportTarget {
         part.insert(part.begin() + 1, count);
         part.insert(part.end(), options.begin(), options.end());
       }
-      if (Result<void> queued = queue(shard, part, origin); !queued) return queued;
+      if (Result<void> queued = queue_for_shard(shard, part, origin); !queued) return queued;
     }
     return {};
   }
 
   // Queues the command `args` for the shard at `index`. Skips the command if the shard has already
   // reached its replication offset.
-  [[nodiscard]] Result<void> queue(std::size_t index, Args args, const WriteOrigin& origin) {
+  [[nodiscard]] Result<void> queue_for_shard(std::size_t index, Args args,
+                                             const WriteOrigin& origin) {
     Shard& shard = shards_[index];
-    if (origin.offset != 0 && origin.offset <= shard.progress.positions[origin.master].offset)
+    if (origin.offset != 0 && origin.offset <= shard.progress.positions[origin.master_index].offset)
       return {};
     QueuedCommand queued{{}, args.size() + 2, origin.offset, origin.database};
-    resp::Writer out(queued.words, resp::Protocol::kResp2);
+    resp::Writer out(queued.encoded_arguments, resp::Protocol::kResp2);
     out.bulk(std::to_string(target_database_.value_or(origin.database)));
     out.bulk(std::to_string(args.size()));
     for (const std::string_view word : args) out.bulk(word);
-    const std::size_t needed_bytes = queued.words.size() + 3 * shard.progress_text.size();
+    const std::size_t needed_bytes =
+        queued.encoded_arguments.size() + 3 * shard.progress_text.size();
     if (needed_bytes > limits_.max_request_size_bytes)
       return Error{"it needs limits.max_request_size_bytes = " + std::to_string(needed_bytes) +
                    " or more"};
-    if (queued.count + kRequestHeaderWords >
+    if (queued.argument_count + kHeaderArgumentCount >
         resp::Limits::for_size(limits_.max_request_size_bytes).max_arguments)
       return Error{"it has too many arguments for limits.max_request_size_bytes"};
-    ++queued_commands_;
-    queued_bytes_ += queued.words.size();
+    ++queued_command_count_;
+    queued_bytes_ += queued.encoded_arguments.size();
     shard.queue.push_back(std::move(queued));
     return {};
   }
@@ -345,19 +352,21 @@ class ImportTarget {
   // Returns a batch of the shard's first queued commands, within the count and size limits. If
   // `reached` is set, the batch also records how far it gets in the replication stream of `master`.
   [[nodiscard]] Batch next_batch(Shard& shard, std::size_t master,
-                                 const StreamPosition* reached) const {
+                                 const ReplicationPosition* reached) const {
     Batch batch{&shard, shard.progress};
-    const std::size_t max_bytes = std::min(2 * kBatchBytes, limits_.max_request_size_bytes / 2);
+    const std::size_t max_bytes =
+        std::min(2 * kTargetBatchBytes, limits_.max_request_size_bytes / 2);
     for (std::size_t bytes = 0;
-         batch.count < std::min(shard.max_batch_commands, shard.queue.size()); ++batch.count) {
-      bytes += shard.queue[batch.count].words.size();
-      if (bytes > max_bytes && batch.count != 0) break;
+         batch.command_count < std::min(shard.max_batch_commands, shard.queue.size());
+         ++batch.command_count) {
+      bytes += shard.queue[batch.command_count].encoded_arguments.size();
+      if (bytes > max_bytes && batch.command_count != 0) break;
     }
     if (reached == nullptr) return batch;
-    StreamPosition& position = batch.progress.positions[master];
-    if (batch.count < shard.queue.size()) {
-      const QueuedCommand& last = shard.queue[batch.count - 1];
-      position = {reached->keyspace_id, reached->id, last.offset, last.database};
+    ReplicationPosition& position = batch.progress.positions[master];
+    if (batch.command_count < shard.queue.size()) {
+      const QueuedCommand& last = shard.queue[batch.command_count - 1];
+      position = {reached->keyspace_id, reached->replication_id, last.offset, last.database};
     } else if (position.offset <= reached->offset) {
       position = *reached;
     }
@@ -366,36 +375,37 @@ class ImportTarget {
 
   // Sends the batches, and removes the applied commands from the queues. A batch that is too large
   // for one log entry stays queued, and the shard's next batch is half as large.
-  [[nodiscard]] Result<void> send(std::vector<Batch> batches) {
+  [[nodiscard]] Result<void> send_batches(std::vector<Batch> batches) {
     std::string requests;
-    for (Batch& batch : batches) append_request(batch, requests);
+    for (Batch& batch : batches) append_batch_request(batch, requests);
     const auto replies = cluster_.call_pipelined(requests, batches.size());
     if (!replies) return replies.error();
     for (std::size_t i = 0; i < batches.size(); ++i) {
-      auto& [shard, progress, count, text] = batches[i];
+      auto& [shard, progress, command_count, progress_text] = batches[i];
       const resp::Value& reply = (*replies)[i];
       has_conflict_ = reply.text.starts_with("CONFLICT");
-      if (reply.text.starts_with("ERR command too large") && count > 1) {
-        shard->max_batch_commands = count / 2;
+      if (reply.text.starts_with("ERR command too large") && command_count > 1) {
+        shard->max_batch_commands = command_count / 2;
         continue;
       }
       if (reply.kind == resp::Kind::kError) return batch_error(reply.text, *shard);
       shard->max_batch_commands = std::min(
           kMaxBatchCommands, shard->max_batch_commands + shard->max_batch_commands / 8 + 1);
       shard->queue.erase(shard->queue.begin(),
-                         shard->queue.begin() + static_cast<std::ptrdiff_t>(count));
+                         shard->queue.begin() + static_cast<std::ptrdiff_t>(command_count));
       shard->progress = std::move(progress);
-      shard->progress_text = std::move(text);
+      shard->progress_text = std::move(progress_text);
     }
     return {};
   }
 
   [[nodiscard]] static Error batch_error(const std::string& error, const Shard& shard) {
-    std::string text = detail::user_error_text(error, {});
+    std::string text = detail::error_text_for_user(error, {});
     if (error.ends_with("value too large")) text += " for limits.max_value_size_bytes";
     if (!error.starts_with("ERR command too large") || shard.queue.empty()) return {text};
     const QueuedCommand& queued = shard.queue.front();
-    const std::string request = "*" + std::to_string(queued.count) + "\r\n" + queued.words;
+    const std::string request =
+        "*" + std::to_string(queued.argument_count) + "\r\n" + queued.encoded_arguments;
     resp::RequestParser parser(resp::Limits::none());
     (void)parser.parse(request);
     return {describe_write(parser.args().subspan(2)) + " can't be applied: " + text +
@@ -403,24 +413,25 @@ class ImportTarget {
   }
 
   // The number of words in a SESHAT.IMPORT APPLYDB request that precede the batched commands.
-  static constexpr std::size_t kRequestHeaderWords = 6;
+  static constexpr std::size_t kHeaderArgumentCount = 6;
   // Encodes `batch` as a SESHAT.IMPORT APPLY or APPLYDB request, and appends it to `requests`.
-  void append_request(Batch& batch, std::string& requests) {
+  void append_batch_request(Batch& batch, std::string& requests) {
     const Shard& shard = *batch.shard;
-    if (!batch.progress.positions.empty()) batch.text = batch.progress.text(hex_16(++batch_id_));
-    std::size_t count = kRequestHeaderWords - (target_database_ ? 0 : 1);
-    for (std::size_t i = 0; i < batch.count; ++i) count += shard.queue[i].count;
+    if (!batch.progress.positions.empty())
+      batch.progress_text = batch.progress.serialize(to_padded_hex(++last_batch_id_));
+    std::size_t count = kHeaderArgumentCount - (target_database_ ? 0 : 1);
+    for (std::size_t i = 0; i < batch.command_count; ++i) count += shard.queue[i].argument_count;
     resp::Writer out(requests, resp::Protocol::kResp2);
     out.array(count);
     for (const std::string_view word :
-         Words{"SESHAT.IMPORT", target_database_ ? "APPLYDB" : "APPLY", shard.slot,
-               shard.progress_text, batch.text})
+         Words{"SESHAT.IMPORT", target_database_ ? "APPLYDB" : "APPLY", shard.routing_slot,
+               shard.progress_text, batch.progress_text})
       out.bulk(word);
     if (target_database_) out.bulk(std::to_string(*target_database_));
-    for (std::size_t i = 0; i < batch.count; ++i) out.raw(shard.queue[i].words);
+    for (std::size_t i = 0; i < batch.command_count; ++i) out.raw(shard.queue[i].encoded_arguments);
   }
 
-  RunningCluster cluster_;
+  ClusterWriter cluster_;
   // The target database for all keys. With nullopt, each key keeps its database number.
   const std::optional<std::uint32_t> target_database_;
   kv::Limits limits_;
@@ -429,10 +440,10 @@ class ImportTarget {
   std::vector<Shard> shards_;
   std::map<std::uint64_t, std::size_t> shard_by_last_slot_;
   std::map<std::int64_t, std::size_t> shard_by_database_;
-  std::size_t queued_commands_ = 0;
+  std::size_t queued_command_count_ = 0;
   std::size_t queued_bytes_ = 0;
   // The id in the last batch's progress record. The ids start at a random number.
-  std::uint64_t batch_id_ = std::uint64_t{std::random_device{}()} << 32;
+  std::uint64_t last_batch_id_ = std::uint64_t{std::random_device{}()} << 32;
   // Whether the cluster has answered the last batch with a CONFLICT error.
   bool has_conflict_ = false;
 };

@@ -34,7 +34,7 @@
 namespace seshat::cli {
 
 // Compares the keys of an import's source and target by digests of their values.
-class Comparison {
+class KeyspaceComparison {
  public:
   enum Side : std::uint8_t { kSource, kTarget };
   // The number of keys that differ between source and target, with some examples.
@@ -45,44 +45,44 @@ class Comparison {
 
   // Reads the records of the import's source or target (`side`), stores a digest of each key, and
   // returns the number of keys. If `database` is set, other databases are skipped.
-  [[nodiscard]] Result<std::uint64_t> read(backup::Source& source, Side side,
-                                           std::optional<std::uint16_t> database,
-                                           Progress& progress) {
+  [[nodiscard]] Result<std::uint64_t> collect_digests(backup::RecordSource& source, Side side,
+                                                      std::optional<std::uint16_t> database,
+                                                      ProgressLine& progress) {
     current_side_ = side;
     if (side == kSource) source_database_ = database;
     std::uint64_t count = 0;
-    for (backup::Record record; spool_result_;) {
+    for (backup::Record record; temp_file_status_;) {
       const Result<bool> more = source.next(record);
       if (!more) return more.error();
-      if (current_key_ && (!*more || !record.continues()))
-        store(*std::exchange(current_key_, std::nullopt));
+      if (current_digest_ && (!*more || !record.is_continuation()))
+        store_digest(*std::exchange(current_digest_, std::nullopt));
       if (!*more) return count;
-      if (record.type == backup::Type::kLibrary || (database && record.database != *database))
+      if (record.type == backup::RecordType::kLibrary || (database && record.database != *database))
         continue;
-      count += record.begins_key() ? 1 : 0;
+      count += record.is_first_of_key() ? 1 : 0;
       if (source_database_) record.database = *source_database_;
-      add(record);
-      if (progress.is_due()) progress.show(count, source.info().key_count, count, 0);
+      add_record_to_digest(record);
+      if (progress.is_redraw_due()) progress.redraw(count, source.info().key_count, count, 0);
     }
-    return spool_result_.error();
+    return temp_file_status_.error();
   }
 
   // Compares the keys of source and target, and returns the differences. Ignores keys and hash
   // fields that have expired by `now_ms`.
   [[nodiscard]] Result<Differences> compare(std::uint64_t now_ms) {
     constexpr std::size_t kMaxExamples = 10;
-    if (!spool_result_) return spool_result_.error();
+    if (!temp_file_status_) return temp_file_status_.error();
     Differences found;
-    for (auto& [spool, buffered] : buckets_) {
+    for (auto& [spool, buffered] : digest_buckets_) {
       std::string bytes(spool.size_bytes(), '\0');
       if (const auto got = spool.read(bytes.data(), bytes.size()); !got) return got.error();
       bytes += buffered;
       std::map<std::string_view, std::array<std::pair<std::uint64_t, std::uint64_t>, 2>> items;
       for (backup::Unpacker in(bytes); !in.is_at_end() && !in.is_damaged();) {
-        auto& sides = items[in.take(in.varint())];
-        auto& [expires_at_ms, digest] = sides.at(in.varint());
-        expires_at_ms = in.varint();
-        digest = in.varint();
+        auto& sides = items[in.read_bytes(in.read_varint())];
+        auto& [expires_at_ms, digest] = sides.at(in.read_varint());
+        expires_at_ms = in.read_varint();
+        digest = in.read_varint();
       }
       for (const auto& [name, sides] : items) {
         const auto& [source, target] = sides;
@@ -103,48 +103,49 @@ class Comparison {
   static constexpr std::uint64_t kNeverExpires = ~std::uint64_t{0};
 
   // The unit of comparison: a key, or a hash field that has its own expiry time.
-  struct Item {
+  struct KeyDigest {
     std::string name;
     std::uint64_t expires_at_ms = 0;
     std::uint64_t digest = 0;
   };
 
-  [[nodiscard]] static Item item_of(const backup::Record& record) {
-    Item item{"database " + std::to_string(record.database) + ": ",
-              record.expires_at_ms.value_or(kNeverExpires)};
-    append_c_string(item.name, record.key);
+  [[nodiscard]] static KeyDigest make_empty_digest(const backup::Record& record) {
+    KeyDigest item{"database " + std::to_string(record.database) + ": ",
+                   record.expires_at_ms.value_or(kNeverExpires)};
+    append_quoted_string(item.name, record.key);
     return item;
   }
 
   // Adds a record to the digest of its key. The digest is a sum of element hashes, because source
   // and target may list the elements in different orders.
-  void add(const backup::Record& record) {
-    const backup::Type type = is_hash(record.type) ? backup::Type::kHash : record.type;
+  void add_record_to_digest(const backup::Record& record) {
+    const backup::RecordType type = is_hash(record.type) ? backup::RecordType::kHash : record.type;
     const auto add_bytes = [&](std::string_view bytes, std::uint64_t position) {
-      if (!current_key_) current_key_ = item_of(record);
+      if (!current_digest_) current_digest_ = make_empty_digest(record);
       std::uint64_t state = fnv1a(bytes) ^ (position << 8 | static_cast<std::uint64_t>(type));
-      current_key_->digest += splitmix64(state);
+      current_digest_->digest += splitmix64(state);
     };
-    if (type == backup::Type::kString) {
+    if (type == backup::RecordType::kString) {
       const bool is_hyperloglog = record.value.starts_with("HYLL") && record.value.size() > 16;
       return add_bytes(record.value.substr(is_hyperloglog ? 16 : 0), 0);
     }
     backup::ElementReader elements(record);
-    std::uint64_t position = elements.before();
+    std::uint64_t position = elements.first_element_index();
     for (backup::Element element; elements.next(element); ++position) {
       if (element.expires_at_ms != 0) {
-        Item field = item_of(record);
-        append_c_string(field.name += " field ", element.name);
-        store({field.name, std::min(field.expires_at_ms, element.expires_at_ms),
-               fnv1a(element.value) ^ field.expires_at_ms ^ element.expires_at_ms});
+        KeyDigest field = make_empty_digest(record);
+        append_quoted_string(field.name += " field ", element.name);
+        store_digest({field.name, std::min(field.expires_at_ms, element.expires_at_ms),
+                      fnv1a(element.value) ^ field.expires_at_ms ^ element.expires_at_ms});
       } else if (const std::string bytes = bytes_to_compare(type, element); !bytes.empty()) {
-        add_bytes(bytes, type == backup::Type::kList ? position : 0);
+        add_bytes(bytes, type == backup::RecordType::kList ? position : 0);
       }
     }
   }
 
   // Encodes `element` in a normalized form, so that the source and the target can be compared.
-  [[nodiscard]] static std::string bytes_to_compare(backup::Type type, backup::Element element) {
+  [[nodiscard]] static std::string bytes_to_compare(backup::RecordType type,
+                                                    backup::Element element) {
     std::string bytes;
     element.score += 0.0;  // normalizes a score of -0 to 0
     auto part = element.is_stream_part ? backup::parse_stream_part(element.name) : std::nullopt;
@@ -159,23 +160,23 @@ class Comparison {
   }
 
   // Appends a key's name, expiry time and digest to the bucket that the name's hash selects.
-  void store(const Item& item) {
-    auto& [spool, bytes] = buckets_[(fnv1a(item.name) >> 32) % buckets_.size()];
+  void store_digest(const KeyDigest& item) {
+    auto& [spool, bytes] = digest_buckets_[(fnv1a(item.name) >> 32) % digest_buckets_.size()];
     backup::append_length_prefixed(item.name, bytes);
     for (const std::uint64_t number :
          {std::uint64_t{current_side_}, item.expires_at_ms, item.digest})
       backup::append_varint(number, bytes);
-    if (bytes.size() >= 64 << 10 && spool_result_)
-      spool_result_ = spool.append(std::exchange(bytes, {}));
+    if (bytes.size() >= 64 << 10 && temp_file_status_)
+      temp_file_status_ = spool.append(std::exchange(bytes, {}));
   }
 
   Side current_side_ = kSource;
   // If set, the keys of source and target are compared and reported under this database number.
   std::optional<std::uint16_t> source_database_;
-  std::optional<Item> current_key_;  // the key whose records are being read
+  std::optional<KeyDigest> current_digest_;  // the key whose records are being read
   // The digests, partitioned by key hash. Each bucket has a temporary file and a write buffer.
-  std::array<std::pair<backup::Spool, std::string>, 128> buckets_;
-  Result<void> spool_result_;  // the first error in writing a temporary file, if any
+  std::array<std::pair<backup::TempFileBuffer, std::string>, 128> digest_buckets_;
+  Result<void> temp_file_status_;  // the first error in writing a temporary file, if any
 };
 
 }  // namespace seshat::cli

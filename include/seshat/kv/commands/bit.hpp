@@ -30,8 +30,8 @@
 
 namespace seshat::bit_commands {
 
-using arguments::fits;
-using arguments::refuses;
+using arguments::check_value_size;
+using arguments::reply_if_not_string;
 
 // ---- Bits of a string
 
@@ -90,13 +90,14 @@ inline std::optional<std::uint64_t> find_bit(std::string_view data, BitRange ran
 // Reads `range` of the string in chunks, and calls visit(data, bits, base) for each chunk until
 // `visit` returns false. `data` begins at bit `base` of the string, and `bits` is relative to it.
 template <class Visit>
-void visit_bits(String& text, BitRange range, Visit visit) {
+void for_each_bit_chunk(String& text, BitRange range, Visit visit) {
   constexpr std::uint64_t kChunkBits = 4 * String::kPageBytes * 8;
   for (std::uint64_t first = range.first; first < range.end;) {
     const std::uint64_t base = first / 8 * 8;
     const std::uint64_t end = std::min(range.end, (first / kChunkBits + 1) * kChunkBits);
     const std::string_view data = text.read(base / 8, (end - base + 7) / 8);
-    if (text.problem() != Lookup::kFound || !visit(data, BitRange{first - base, end - base}, base))
+    if (text.read_status() != Lookup::kFound ||
+        !visit(data, BitRange{first - base, end - base}, base))
       return;
     first = end;
   }
@@ -106,8 +107,8 @@ void visit_bits(String& text, BitRange range, Visit visit) {
 
 // Parses a bit offset. If a field `width` is given, "#2" means 2 * width. On failure, writes an
 // error reply and returns nullopt.
-inline std::optional<std::uint64_t> parse_offset(std::string_view text, resp::Writer& reply,
-                                                 std::int64_t width = 0) {
+inline std::optional<std::uint64_t> parse_bit_offset(std::string_view text, resp::Writer& reply,
+                                                     std::int64_t width = 0) {
   const bool counts_fields = width > 0 && text.starts_with('#');
   const auto number = resp::parse_integer(text.substr(counts_fields ? 1 : 0));
   std::int64_t offset = 0;
@@ -129,7 +130,7 @@ struct RangeArguments {
 
   // Resolves the range arguments to a range of bits in `text`. Negative positions count from the
   // end.
-  [[nodiscard]] BitRange of(const String& text) const {
+  [[nodiscard]] BitRange to_bit_range(const String& text) const {
     const auto size = static_cast<std::int64_t>(in_bits ? 8 * text.size() : text.size());
     const auto position = [&](std::int64_t given) {
       return given < 0 ? std::max<std::int64_t>(0, given + size) : given;
@@ -145,7 +146,7 @@ struct RangeArguments {
 // Parses the range of BITCOUNT or BITPOS. On failure, writes an error reply and returns nullopt.
 inline std::optional<RangeArguments> parse_range(Args args, resp::Writer& reply) {
   RangeArguments range;
-  if (!args.empty()) range.start = arguments::integer(reply, args[0]);
+  if (!args.empty()) range.start = arguments::parse_integer_or_reply(reply, args[0]);
   if (!args.empty() && !range.start) return std::nullopt;
   const bool has_unit = args.size() == 3;
   range.in_bits = has_unit && equals_ignoring_case(args[2], "bit");
@@ -153,35 +154,36 @@ inline std::optional<RangeArguments> parse_range(Args args, resp::Writer& reply)
     reply.error(arguments::kSyntaxError);
     return std::nullopt;
   }
-  if (args.size() > 1) range.end = arguments::integer(reply, args[1]);
+  if (args.size() > 1) range.end = arguments::parse_integer_or_reply(reply, args[1]);
   if (args.size() > 1 && !range.end) return std::nullopt;
   return range;
 }
 
 // ---- BITFIELD
 
-enum class Overflow : std::uint8_t { kWrap, kSaturate, kFail };
+enum class OverflowPolicy : std::uint8_t { kWrap, kSaturate, kFail };
 
 // One GET, SET or INCRBY of a BITFIELD command.
-struct FieldOperation {
+struct BitfieldOperation {
   enum class Kind : std::uint8_t { kGet, kSet, kIncrement };
   Kind kind = Kind::kGet;
-  Overflow overflow = Overflow::kWrap;
+  OverflowPolicy overflow = OverflowPolicy::kWrap;
   bool is_signed = false;
   unsigned width = 0;  // 1 to 64 bits
   std::uint64_t offset = 0;
   std::int64_t value = 0;
 
-  [[nodiscard]] std::uint64_t end() const { return offset + width; }
+  [[nodiscard]] std::uint64_t end_bit() const { return offset + width; }
   // Returns the bytes that contain the field, or fewer if the string ends earlier.
-  [[nodiscard]] std::string_view bytes_in(String& text) const {
+  [[nodiscard]] std::string_view read_covering_bytes(String& text) const {
     return text.read(offset / 8, (offset % 8 + width + 7) / 8);
   }
 };
 
 // Parses a field type, such as i8 or u63, into `operation`. On failure, writes an error reply and
 // returns false.
-inline bool parse_type(std::string_view text, FieldOperation& operation, resp::Writer& reply) {
+inline bool parse_bitfield_type(std::string_view text, BitfieldOperation& operation,
+                                resp::Writer& reply) {
   operation.is_signed = text.starts_with('i');
   const bool has_sign = operation.is_signed || text.starts_with('u');
   const auto width = has_sign ? resp::parse_integer(text.substr(1)) : std::nullopt;
@@ -195,18 +197,18 @@ inline bool parse_type(std::string_view text, FieldOperation& operation, resp::W
   return false;
 }
 
-inline std::optional<Overflow> parse_overflow(std::string_view name, resp::Writer& reply) {
-  if (equals_ignoring_case(name, "wrap")) return Overflow::kWrap;
-  if (equals_ignoring_case(name, "sat")) return Overflow::kSaturate;
-  if (equals_ignoring_case(name, "fail")) return Overflow::kFail;
+inline std::optional<OverflowPolicy> parse_overflow(std::string_view name, resp::Writer& reply) {
+  if (equals_ignoring_case(name, "wrap")) return OverflowPolicy::kWrap;
+  if (equals_ignoring_case(name, "sat")) return OverflowPolicy::kSaturate;
+  if (equals_ignoring_case(name, "fail")) return OverflowPolicy::kFail;
   reply.error("ERR Invalid OVERFLOW type specified");
   return std::nullopt;
 }
 
 // Returns the kind of BITFIELD operation that `args` begins with. Returns nullopt if it is unknown
 // or has too few arguments.
-inline std::optional<FieldOperation::Kind> kind_of(Args args) {
-  using Kind = FieldOperation::Kind;
+inline std::optional<BitfieldOperation::Kind> parse_operation_kind(Args args) {
+  using Kind = BitfieldOperation::Kind;
   const std::size_t values = args.size() - 1;
   if (equals_ignoring_case(args[0], "get") && values >= 2) return Kind::kGet;
   if (equals_ignoring_case(args[0], "set") && values >= 3) return Kind::kSet;
@@ -215,9 +217,10 @@ inline std::optional<FieldOperation::Kind> kind_of(Args args) {
 }
 
 // Parses the operations of BITFIELD. On failure, writes an error reply and returns nullopt.
-inline std::optional<std::vector<FieldOperation>> parse_operations(Args args, resp::Writer& reply) {
-  std::vector<FieldOperation> operations;
-  Overflow overflow = Overflow::kWrap;
+inline std::optional<std::vector<BitfieldOperation>> parse_bitfield_operations(
+    Args args, resp::Writer& reply) {
+  std::vector<BitfieldOperation> operations;
+  OverflowPolicy overflow = OverflowPolicy::kWrap;
   while (!args.empty()) {
     if (equals_ignoring_case(args[0], "overflow") && args.size() > 1) {
       const auto parsed = parse_overflow(args[1], reply);
@@ -226,19 +229,19 @@ inline std::optional<std::vector<FieldOperation>> parse_operations(Args args, re
       args = args.subspan(2);
       continue;
     }
-    const auto kind = kind_of(args);
+    const auto kind = parse_operation_kind(args);
     if (!kind) {
       reply.error(arguments::kSyntaxError);
       return std::nullopt;
     }
-    FieldOperation operation{*kind, overflow};
-    if (!parse_type(args[1], operation, reply)) return std::nullopt;
-    const auto offset = parse_offset(args[2], reply, operation.width);
+    BitfieldOperation operation{*kind, overflow};
+    if (!parse_bitfield_type(args[1], operation, reply)) return std::nullopt;
+    const auto offset = parse_bit_offset(args[2], reply, operation.width);
     if (!offset) return std::nullopt;
     operation.offset = *offset;
-    const bool has_value = *kind != FieldOperation::Kind::kGet;
-    const auto value =
-        has_value ? arguments::integer(reply, args[3]) : std::optional(std::int64_t{0});
+    const bool has_value = *kind != BitfieldOperation::Kind::kGet;
+    const auto value = has_value ? arguments::parse_integer_or_reply(reply, args[3])
+                                 : std::optional(std::int64_t{0});
     if (!value) return std::nullopt;
     operation.value = *value;
     operations.push_back(operation);
@@ -250,8 +253,8 @@ inline std::optional<std::vector<FieldOperation>> parse_operations(Args args, re
 // An integer that can hold any signed or unsigned 64-bit number, and the sum of two such numbers.
 __extension__ using Int128 = __int128;
 
-inline Int128 read_field(String& text, const FieldOperation& field) {
-  const std::string_view data = field.bytes_in(text);
+inline Int128 read_field(String& text, const BitfieldOperation& field) {
+  const std::string_view data = field.read_covering_bytes(text);
   std::uint64_t bits = 0;
   for (unsigned bit = 0; bit < field.width; ++bit) {
     bits = bits << 1 | (bit_at(data, field.offset % 8 + bit) ? 1U : 0U);
@@ -261,9 +264,9 @@ inline Int128 read_field(String& text, const FieldOperation& field) {
 }
 
 // Writes `value` to the bit field. The string must already be long enough.
-inline void write_field(String& text, const FieldOperation& field, Int128 value) {
-  std::string data(field.bytes_in(text));
-  if (text.problem() != Lookup::kFound) return;
+inline void write_field(String& text, const BitfieldOperation& field, Int128 value) {
+  std::string data(field.read_covering_bytes(text));
+  if (text.read_status() != Lookup::kFound) return;
   for (unsigned bit = field.width; bit-- > 0; value >>= 1) {
     set_bit(data, field.offset % 8 + bit, (value & 1) != 0);
   }
@@ -272,26 +275,26 @@ inline void write_field(String& text, const FieldOperation& field, Int128 value)
 
 // Returns `value`, wrapped or saturated if it does not fit in the field. With OVERFLOW FAIL,
 // returns nullopt in that case.
-inline std::optional<Int128> apply_overflow(const FieldOperation& field, Int128 value) {
+inline std::optional<Int128> apply_overflow(const BitfieldOperation& field, Int128 value) {
   const Int128 count = Int128{1} << field.width;
   const Int128 min_value = field.is_signed ? -count / 2 : 0;
   const Int128 max_value = min_value + count - 1;
   if (value >= min_value && value <= max_value) return value;
-  if (field.overflow == Overflow::kFail) return std::nullopt;
-  if (field.overflow == Overflow::kSaturate) return value < min_value ? min_value : max_value;
+  if (field.overflow == OverflowPolicy::kFail) return std::nullopt;
+  if (field.overflow == OverflowPolicy::kSaturate) return value < min_value ? min_value : max_value;
   const Int128 wrapped = value & (count - 1);
   return wrapped > max_value ? wrapped - count : wrapped;
 }
 
 // Executes one BITFIELD operation. Returns the new value for INCRBY, and the old value for GET and
 // SET. Returns nullopt if OVERFLOW FAIL prevented the write.
-inline std::optional<Int128> run_field_operation(const FieldOperation& field, String& text) {
+inline std::optional<Int128> run_field_operation(const BitfieldOperation& field, String& text) {
   const Int128 before = read_field(text, field);
-  if (field.kind == FieldOperation::Kind::kGet) return before;
+  if (field.kind == BitfieldOperation::Kind::kGet) return before;
   // As in Redis, SET on an unsigned field casts a negative number to uint64_t.
   Int128 next =
       field.is_signed ? Int128{field.value} : Int128{static_cast<std::uint64_t>(field.value)};
-  const bool increments = field.kind == FieldOperation::Kind::kIncrement;
+  const bool increments = field.kind == BitfieldOperation::Kind::kIncrement;
   if (increments) next = before + field.value;
   const std::optional<Int128> stored = apply_overflow(field, next);
   if (stored && *stored != before) write_field(text, field, *stored);
@@ -300,7 +303,7 @@ inline std::optional<Int128> run_field_operation(const FieldOperation& field, St
 
 // Combines `data` into `result`, byte by byte. The shorter string is padded with zeros.
 template <class Combine>
-void combine(std::string& result, std::string_view data, Combine with) {
+void combine_bytewise(std::string& result, std::string_view data, Combine with) {
   const std::size_t size = std::max(result.size(), data.size());
   result.resize(size, '\0');
   char* const bytes = result.data();  // a local pointer lets the compiler vectorize the loops
@@ -323,31 +326,31 @@ inline std::optional<BitOperation> parse_bit_operation(std::string_view name) {
 // Merges a BITOP source other than the first into `result` or `others`. For ONE, `others` collects
 // the bits that are set in several sources. For DIFF, DIFF1 and ANDOR, it collects the OR of all
 // sources but the first.
-inline void add_source(BitOperation operation, std::string_view data, std::string& result,
-                       std::string& others) {
-  if (operation == BitOperation::kAnd) return combine(result, data, std::bit_and<>());
-  if (operation == BitOperation::kXor) return combine(result, data, std::bit_xor<>());
+inline void merge_bitop_source(BitOperation operation, std::string_view data, std::string& result,
+                               std::string& others) {
+  if (operation == BitOperation::kAnd) return combine_bytewise(result, data, std::bit_and<>());
+  if (operation == BitOperation::kXor) return combine_bytewise(result, data, std::bit_xor<>());
   if (operation == BitOperation::kOne) {
     std::string both = result;
-    combine(both, data, std::bit_and<>());
-    combine(others, both, std::bit_or<>());
+    combine_bytewise(both, data, std::bit_and<>());
+    combine_bytewise(others, both, std::bit_or<>());
   }
-  combine(operation >= BitOperation::kDiff ? others : result, data, std::bit_or<>());
+  combine_bytewise(operation >= BitOperation::kDiff ? others : result, data, std::bit_or<>());
 }
 
-// Computes the final `result` of BITOP, after add_source() has merged all sources.
+// Computes the final `result` of BITOP, after merge_bitop_source() has merged all sources.
 inline void finish_bitop(BitOperation operation, std::string& result, std::string& others) {
   if (operation == BitOperation::kNot) {
     for (char& byte : result) byte = static_cast<char>(~byte);
   }
   if (operation < BitOperation::kOne) return;
-  if (operation == BitOperation::kAndOr) return combine(result, others, std::bit_and<>());
+  if (operation == BitOperation::kAndOr) return combine_bytewise(result, others, std::bit_and<>());
   if (operation == BitOperation::kDiff1) result.swap(others);
-  combine(result, others, [](auto kept, auto removed) { return kept & ~removed; });
+  combine_bytewise(result, others, [](auto kept, auto removed) { return kept & ~removed; });
 }
 
 // Returns whether a BITFIELD request has no SET and no INCRBY.
-inline bool only_reads(Args args) {
+inline bool is_read_only_bitfield(Args args) {
   return std::none_of(args.begin() + 2, args.end(), [](std::string_view arg) {
     return equals_ignoring_case(arg, "set") || equals_ignoring_case(arg, "incrby");
   });
@@ -356,7 +359,7 @@ inline bool only_reads(Args args) {
 // ---- Reading ------------------------------------------------------------------------------------
 
 inline Lookup getbit(const ReadCall& call, resp::Writer& reply) {
-  const auto offset = parse_offset(call.args[2], reply);
+  const auto offset = parse_bit_offset(call.args[2], reply);
   if (!offset) return Lookup::kFound;
   return answer_from_string(call, reply, [&](String* text) {
     reply.integer(text != nullptr && bit_at(text->read(*offset / 8, 1), *offset % 8) ? 1 : 0);
@@ -374,27 +377,28 @@ inline Lookup bitcount(const ReadCall& call, resp::Writer& reply) {
   return answer_from_string(call, reply, [&](String* text) {
     if (text == nullptr || is_backwards) return reply.integer(0);
     std::int64_t count = 0;
-    visit_bits(*text, range->of(*text), [&](std::string_view data, BitRange bits, std::uint64_t) {
-      count += count_ones(data, bits);
-      return true;
-    });
+    for_each_bit_chunk(*text, range->to_bit_range(*text),
+                       [&](std::string_view data, BitRange bits, std::uint64_t) {
+                         count += count_ones(data, bits);
+                         return true;
+                       });
     reply.integer(count);
   });
 }
 
 // Answers BITPOS. If no end is given, a search for 0 may find the first bit after the string.
 inline Lookup bitpos(const ReadCall& call, resp::Writer& reply) {
-  const auto wanted = arguments::integer(reply, call.args[2]);
+  const auto wanted = arguments::parse_integer_or_reply(reply, call.args[2]);
   if (wanted && *wanted != 0 && *wanted != 1) reply.error("ERR The bit argument must be 1 or 0.");
   if (!wanted || *wanted < 0 || *wanted > 1) return Lookup::kFound;
   const auto range = parse_range(call.args.subspan(3), reply);
   if (!range) return Lookup::kFound;
   return answer_from_string(call, reply, [&](String* text) {
     if (text == nullptr) return reply.integer(*wanted == 1 ? -1 : 0);
-    const BitRange all = range->of(*text);
+    const BitRange all = range->to_bit_range(*text);
     const bool may_be_after = *wanted == 0 && !range->end && all.first < all.end;
     std::int64_t position = may_be_after ? static_cast<std::int64_t>(all.end) : -1;
-    visit_bits(*text, all, [&](std::string_view data, BitRange bits, std::uint64_t base) {
+    for_each_bit_chunk(*text, all, [&](std::string_view data, BitRange bits, std::uint64_t base) {
       const auto found = find_bit(data, bits, *wanted == 1);
       if (found) position = static_cast<std::int64_t>(base + *found);
       return !found;
@@ -404,16 +408,16 @@ inline Lookup bitpos(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup bitfield_ro(const ReadCall& call, resp::Writer& reply) {
-  const auto operations = parse_operations(call.args.subspan(2), reply);
+  const auto operations = parse_bitfield_operations(call.args.subspan(2), reply);
   if (!operations) return Lookup::kFound;
-  for (const FieldOperation& operation : *operations) {
-    if (operation.kind == FieldOperation::Kind::kGet) continue;
+  for (const BitfieldOperation& operation : *operations) {
+    if (operation.kind == BitfieldOperation::Kind::kGet) continue;
     reply.error("ERR BITFIELD_RO only supports the GET subcommand");
     return Lookup::kFound;
   }
   return answer_from_string(call, reply, [&](String* text) {
     reply.array(operations->size());
-    for (const FieldOperation& operation : *operations)
+    for (const BitfieldOperation& operation : *operations)
       reply.integer(text != nullptr ? static_cast<std::int64_t>(read_field(*text, operation)) : 0);
   });
 }
@@ -421,21 +425,21 @@ inline Lookup bitfield_ro(const ReadCall& call, resp::Writer& reply) {
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void setbit(WriteCall& call) {
-  const auto bit = parse_offset(call.args[2], call.reply);
+  const auto bit = parse_bit_offset(call.args[2], call.reply);
   if (!bit) return;
   const bool is_set = call.args[3] == "1";
   if (!is_set && call.args[3] != "0") {
     return call.reply.error("ERR bit is not an integer or out of range");
   }
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedString text(call);
   if (text.is_refused()) return;
-  const FieldOperation field{.width = 1, .offset = *bit};
+  const BitfieldOperation field{.width = 1, .offset = *bit};
   const std::uint64_t size_bytes = *bit / 8 + 1;
   const bool before = read_field(*text, field) != 0;
   if (text->size() < size_bytes || before != is_set) {
-    if (!fits(call, size_bytes)) return;
-    text->grow(size_bytes);
+    if (!check_value_size(call, size_bytes)) return;
+    text->zero_pad_to(size_bytes);
     write_field(*text, field, is_set ? 1 : 0);
     text.save();
   }
@@ -445,19 +449,19 @@ inline void setbit(WriteCall& call) {
 // Executes BITFIELD. SET and INCRBY extend the string to cover their fields, even if they then fail
 // with an overflow.
 inline void bitfield(WriteCall& call) {
-  const auto operations = parse_operations(call.args.subspan(2), call.reply);
-  if (!operations || call.checking()) return;
+  const auto operations = parse_bitfield_operations(call.args.subspan(2), call.reply);
+  if (!operations || call.is_validating()) return;
   ChangedString text(call);
   if (text.is_refused()) return;
   std::uint64_t size_bytes = 0;
-  for (const FieldOperation& operation : *operations) {
-    if (operation.kind == FieldOperation::Kind::kGet) continue;
-    size_bytes = std::max(size_bytes, (operation.end() + 7) / 8);
+  for (const BitfieldOperation& operation : *operations) {
+    if (operation.kind == BitfieldOperation::Kind::kGet) continue;
+    size_bytes = std::max(size_bytes, (operation.end_bit() + 7) / 8);
   }
-  if (size_bytes > text->size() && !fits(call, size_bytes)) return;
-  text->grow(size_bytes);
+  if (size_bytes > text->size() && !check_value_size(call, size_bytes)) return;
+  text->zero_pad_to(size_bytes);
   call.reply.array(operations->size());
-  for (const FieldOperation& operation : *operations) {
+  for (const BitfieldOperation& operation : *operations) {
     const auto result = run_field_operation(operation, *text);
     result ? call.reply.integer(static_cast<std::int64_t>(*result)) : call.reply.null();
   }
@@ -474,23 +478,23 @@ inline void bitop(WriteCall& call) {
     return call.reply.error("ERR BITOP " + to_upper(call.args[1]) +
                             " must be called with at least two source keys.");
   }
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   std::vector<std::string_view> sources(call.args.begin() + 3, call.args.end());
-  if (*operation <= BitOperation::kOr) sources = arguments::distinct(sources);
-  // A second accumulator, for ONE, DIFF, DIFF1 and ANDOR; see add_source().
+  if (*operation <= BitOperation::kOr) sources = arguments::distinct_keys(sources);
+  // A second accumulator, for ONE, DIFF, DIFF1 and ANDOR; see merge_bitop_source().
   std::string others;
   std::string result;
   for (std::size_t i = 0; i < sources.size(); ++i) {
     const StoredValue* value = call.keys->get_string(sources[i]);
-    if (refuses(value, call.reply)) return;
+    if (reply_if_not_string(value, call.reply)) return;
     const std::string_view data = value != nullptr ? value->data : std::string_view();
-    if (!call.keys->rows().count_work(kLookupCostBytes +
+    if (!call.keys->rows().count_work(kWorkPerLookup +
                                       std::max({data.size(), result.size(), others.size()})))
       return;
-    i == 0 ? (void)result.assign(data) : add_source(*operation, data, result, others);
+    i == 0 ? (void)result.assign(data) : merge_bitop_source(*operation, data, result, others);
   }
   finish_bitop(*operation, result, others);
-  if (!fits(call, result.size())) return;
+  if (!check_value_size(call, result.size())) return;
   if (result.empty()) {
     (void)call.keys->erase(call.args[2]);
   } else {
@@ -502,7 +506,7 @@ inline void bitop(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = in_group("bitmap", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("bitmap", std::to_array<Command>({
     {.name = "bitcount", .read = &bitcount, .arity = -2, .flags = kReadOnly,
      .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
      .complexity = "O(N) where N is the length of the range",
@@ -515,7 +519,7 @@ inline constexpr auto kTable = in_group("bitmap", std::to_array<Command>({
      .arguments = "key [(operation: (GET encoding_offset: encoding offset) | (write: [OVERFLOW "
          "wrap_sat_fail: WRAP | SAT | FAIL] (write_operation: (SET encoding_offset_value: encoding "
          "offset value=integer) | (INCRBY encoding_offset_increment: encoding offset increment)))) "
-         "...]", .only_reads = &only_reads},
+         "...]", .is_read_only_request = &is_read_only_bitfield},
     {.name = "bitfield_ro", .read = &bitfield_ro, .arity = -2, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO access"}, .since = "6.0.0", .complexity = "O(1) for each integer",
      .summary = "Gets integers of any width within a string",

@@ -25,9 +25,10 @@ namespace seshat::blocking_commands {
 
 // Parses a timeout in decimal seconds, and returns it in milliseconds. On failure, sets `problem`
 // to the error text and returns nullopt.
-inline std::optional<std::uint64_t> timeout_ms(std::string_view text, std::string_view& problem) {
+inline std::optional<std::uint64_t> parse_timeout_ms(std::string_view text,
+                                                     std::string_view& problem) {
   constexpr double kMaxTimeoutMs = 1e15;  // 30,000 years; Redis' limit is higher
-  const std::optional<double> seconds = arguments::number(text);
+  const std::optional<double> seconds = arguments::parse_double(text);
   const double ms = seconds ? std::ceil(*seconds * 1000) : 0;
   problem = {};
   if (!seconds) {
@@ -43,19 +44,19 @@ inline std::optional<std::uint64_t> timeout_ms(std::string_view text, std::strin
 // Returns whether `text` is a valid timeout. If not, writes an error reply.
 inline bool check_timeout(WriteCall& call, std::string_view text) {
   std::string_view problem;
-  if (timeout_ms(text, problem)) return true;
+  if (parse_timeout_ms(text, problem)) return true;
   call.reply.error(problem);
   return false;
 }
 
 inline void pop_from_first_list(WriteCall& call, list_commands::ListEnd end) {
-  if (!check_timeout(call, call.args.back()) || call.checking()) return;
+  if (!check_timeout(call, call.args.back()) || call.is_validating()) return;
   for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {
-    if (call.skips_wrong_type(key, ValueType::kList)) continue;
+    if (call.should_skip_wrong_type(key, ValueType::kList)) continue;
     list_commands::ChangedList list(call, key);
     if (list.is_refused()) return;
     if (!list.existed()) continue;
-    const auto popped = list_commands::pop_from(call, *list, end, 1);
+    const auto popped = list_commands::pop_elements(call, *list, end, 1);
     list.save();
     call.reply.array(2);
     call.reply.bulk(key);
@@ -67,13 +68,13 @@ inline void pop_from_first_list(WriteCall& call, list_commands::ListEnd end) {
 
 // Implements BZPOPMIN (if `is_lowest`) and BZPOPMAX.
 inline void pop_from_first_sorted_set(WriteCall& call, bool is_lowest) {
-  if (!check_timeout(call, call.args.back()) || call.checking()) return;
+  if (!check_timeout(call, call.args.back()) || call.is_validating()) return;
   for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {
-    if (call.skips_wrong_type(key, ValueType::kSortedSet)) continue;
+    if (call.should_skip_wrong_type(key, ValueType::kSortedSet)) continue;
     sorted_set_commands::ChangedSortedSet set(call, key);
     if (set.is_refused()) return;
     if (!set.existed()) continue;
-    const auto popped = sorted_set_commands::pop_from(call, *set, is_lowest, 1);
+    const auto popped = sorted_set_commands::pop_members(call, *set, is_lowest, 1);
     set.save();
     call.reply.array(3);
     call.reply.bulk(key);
@@ -89,12 +90,12 @@ inline void pop_from_first_sorted_set(WriteCall& call, bool is_lowest) {
 // Returns the timeout of a blocking request in ms, parsed from its last argument.
 [[nodiscard]] inline std::optional<std::uint64_t> timeout_from_last_arg(Args args) {
   std::string_view ignored;
-  return timeout_ms(args.back(), ignored);
+  return parse_timeout_ms(args.back(), ignored);
 }
 
 [[nodiscard]] inline std::optional<std::uint64_t> timeout_from_first_arg(Args args) {
   std::string_view ignored;
-  return timeout_ms(args[1], ignored);
+  return parse_timeout_ms(args[1], ignored);
 }
 
 inline void blpop(WriteCall& call) { pop_from_first_list(call, list_commands::ListEnd::kLeft); }
@@ -106,13 +107,13 @@ inline void blmove(WriteCall& call) {
   const auto from = list_commands::parse_list_end(call.args[3]);
   const auto to = list_commands::parse_list_end(call.args[4]);
   if (!from || !to) return call.reply.error(arguments::kSyntaxError);
-  if (check_timeout(call, call.args[5])) list_commands::move(call, *from, *to);
+  if (check_timeout(call, call.args[5])) list_commands::move_between_lists(call, *from, *to);
 }
 
 inline void brpoplpush(WriteCall& call) {
   using list_commands::ListEnd;
   if (check_timeout(call, call.args[3])) {
-    list_commands::move(call, ListEnd::kRight, ListEnd::kLeft);
+    list_commands::move_between_lists(call, ListEnd::kRight, ListEnd::kLeft);
   }
 }
 
@@ -136,7 +137,7 @@ inline void bzmpop(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = in_group("list", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("list", std::to_array<Command>({
     {.name = "blmove", .write = &blmove, .arity = 6,
      .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
      .since = "6.2.0", .complexity = "O(1)",

@@ -2,7 +2,7 @@
 // seshat/kv/commands/collection_calls.hpp - how commands read and change hashes, lists, sets,
 // sorted sets and streams.
 //
-//   read    answer_from(call, reply, [&](CollectionReader& in) {
+//   read    answer_from_collections(call, reply, [&](CollectionReader& in) {
 //             Hash* hash = in.open<ValueType::kHash>(call.args[1]);            null: there is none
 //             reply.integer(hash != nullptr ? hash->size() : 0);
 //           });
@@ -83,7 +83,7 @@ inline constexpr std::uint64_t kElementOverheadBytes = 64;
 class CollectionReader {
  public:
   CollectionReader(const ReadCall& call, const resp::Writer& reply)
-      : call_(call), reply_(reply), reply_start_(reply.size()) {}
+      : call_(call), reply_(reply), reply_start_offset_(reply.size()) {}
 
   // Opens the collection at `key`. The result lives as long as the reader. Returns null if the key
   // is absent, has another type, or can't be read. In the last two cases, the reply is discarded.
@@ -98,7 +98,7 @@ class CollectionReader {
     return lookup == Lookup::kFound ? std::optional(value.type) : std::nullopt;
   }
   // Returns the string at `key`, or nullopt if the key holds no string or can't be read.
-  [[nodiscard]] std::optional<std::string> text(std::string_view key) {
+  [[nodiscard]] std::optional<std::string> read_string(std::string_view key) {
     StoredValue value;
     const Lookup lookup = read_status_ == Lookup::kFound ? call_.get(key, value) : read_status_;
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) read_status_ = lookup;
@@ -108,41 +108,41 @@ class CollectionReader {
         {std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
     if (!is_found || !is_string(value.type)) return std::nullopt;
     if (value.type == ValueType::kPagedString)
-      read_status_ = string_calls_detail::read_with_pages(call_, key, value.mod_index, value);
+      read_status_ = string_calls_detail::read_paged_string(call_, key, value.mod_index, value);
     return read_status_ == Lookup::kFound ? std::optional(std::string(value.data)) : std::nullopt;
   }
   // Returns whether the command is within its memory limit, which applies both to the reply and to
   // the buffered elements. If not, the reply is discarded, and the command should end.
-  [[nodiscard]] bool has_room() const {
+  [[nodiscard]] bool is_within_memory_limit() const {
     const std::uint64_t max_bytes = call_.budget.memory_bytes;
-    return kept_bytes_ <= max_bytes && reply_.size() - reply_start_ <= max_bytes;
+    return buffered_bytes_ <= max_bytes && reply_.size() - reply_start_offset_ <= max_bytes;
   }
   // Charges the memory for holding one element outside the reply, and the work for sorting it.
   // Returns false if a limit is exceeded.
   [[nodiscard]] bool charge_element(std::size_t size_bytes) {
-    kept_bytes_ += size_bytes + kElementOverheadBytes;
-    return charge_work(collections::kSortCostBytes) && has_room();
+    buffered_bytes_ += size_bytes + kElementOverheadBytes;
+    return charge_work(collections::kSortCostBytes) && is_within_memory_limit();
   }
   // Charges the work of storing, comparing or looking up one element. Returns false if the work
   // limit is exceeded: the reply is then discarded, and the command should end.
-  [[nodiscard]] bool charge_lookup() { return charge_work(kLookupCostBytes); }
+  [[nodiscard]] bool charge_lookup() { return charge_work(kWorkPerLookup); }
 
   // Returns whether the command may take longer than about a millisecond on this thread. If not,
   // the command should end: its reply is discarded, and it runs again on another thread.
-  [[nodiscard]] bool begin_long_work() {
-    if (call_.budget.is_urgent && read_status_ == Lookup::kFound)
+  [[nodiscard]] bool try_begin_long_work() {
+    if (call_.budget.must_finish_quickly && read_status_ == Lookup::kFound)
       read_status_ = Lookup::kNotInMemory;
-    return !call_.budget.is_urgent;
+    return !call_.budget.must_finish_quickly;
   }
 
   // Charges work to the command, and to the enclosing transaction or script. The unit of work is
   // the time to read one byte. Returns false if the work limit is exceeded.
-  [[nodiscard]] bool count_work(std::uint64_t bytes) {
+  [[nodiscard]] bool charge_read_bytes(std::uint64_t bytes) {
     call_.scratch.read_bytes += bytes;
     return charge_work(bytes);
   }
 
-  // ---- For answer_from()
+  // ---- For answer_from_collections()
   // Checks that the read was consistent. Returns kFound if the reply can be used, kAbsent if a key
   // has changed during the read, or else why the read failed.
   [[nodiscard]] Lookup finish();
@@ -174,15 +174,16 @@ class CollectionReader {
     // Choose the time against which fields expire: the state machine's time, or the hash's
     // timestamp if that is later. During an import, both clocks in `times` are 0, and nothing
     // expires.
-    const std::uint64_t now_ms = times.now_ms == 0 && times.state_ms == 0
+    const std::uint64_t now_ms = times.leader_time_ms == 0 && times.applied_time_ms == 0
                                      ? 0
-                                     : std::max(times.state_ms, value.created_at_ms);
+                                     : std::max(times.applied_time_ms, value.created_at_ms);
     auto hash = std::make_shared<Hash>(call_.map, value.data, now_ms);
     if (call_.cluster_version >= ClusterVersion::k1_1) hash->allow_live_field_search();
-    const bool may_be_due = !times.is_fresh && field_times(value).first_expiry_ms <= times.now_ms;
-    if (may_be_due && hash->has_field_expiring_by(times.now_ms))
+    const bool may_be_due = !times.is_applied_time_fresh &&
+                            field_expiry_times(value).first_expiry_ms <= times.leader_time_ms;
+    if (may_be_due && hash->has_field_expiring_by(times.leader_time_ms))
       read_status_ = Lookup::kExpiryPending;
-    opened_keys_.push_back({std::string(key), value.mod_index, hash, hash->times()});
+    opened_keys_.push_back({std::string(key), value.mod_index, hash, hash->expiry_collection()});
     return hash;
   }
   // Reads all opened keys again. Returns kFound if none has changed, kAbsent if one has, or else
@@ -200,23 +201,24 @@ class CollectionReader {
 
   const ReadCall& call_;
   const resp::Writer& reply_;
-  const std::size_t reply_start_;
+  const std::size_t reply_start_offset_;
   std::vector<OpenedKey> opened_keys_;
   Lookup read_status_ = Lookup::kFound;
   // The memory used by elements that the command holds outside its reply.
-  std::uint64_t kept_bytes_ = 0;
+  std::uint64_t buffered_bytes_ = 0;
   bool has_wrong_type_ = false;
 };
 
-// Calls answer(CollectionReader&) to write the reply, and retries if a key changed during the read.
+// Calls reply_with_elements(CollectionReader&) to write the reply, and retries if a key changed during the read.
 // After three attempts, returns kNotInMemory, so that the caller retries on a snapshot.
 template <class Answer>
-[[nodiscard]] Lookup answer_from(const ReadCall& call, resp::Writer& reply, Answer answer);
+[[nodiscard]] Lookup answer_from_collections(const ReadCall& call, resp::Writer& reply,
+                                             Answer answer);
 
 // Replies with the size of a collection, for LLEN, HLEN, SCARD and ZCARD.
 template <ValueType kType>
-[[nodiscard]] Lookup reply_size(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+[[nodiscard]] Lookup reply_collection_size(const ReadCall& call, resp::Writer& reply) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     auto* contents = in.open<kType>(call.args[1]);
     reply.integer(contents != nullptr ? static_cast<std::int64_t>(contents->size()) : 0);
   });
@@ -225,7 +227,7 @@ template <ValueType kType>
 // Replies whether a collection contains an element, for HEXISTS and SISMEMBER.
 template <ValueType kType>
 [[nodiscard]] Lookup reply_contains_element(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     auto* contents = in.open<kType>(call.args[1]);
     reply.integer(contents != nullptr && contents->find(call.args[2]).found ? 1 : 0);
   });
@@ -246,8 +248,8 @@ class ChangedValue {
   ChangedValue(WriteCall& call, std::string_view key);
   // A tag for the constructor that replaces the key's value, whatever its type, with an empty
   // collection that has no expiry time.
-  struct Replace {};
-  ChangedValue(WriteCall& call, std::string_view key, Replace) : call_(call), key_(key) {
+  struct ReplaceTag {};
+  ChangedValue(WriteCall& call, std::string_view key, ReplaceTag) : call_(call), key_(key) {
     open({});
   }
   // Fails the log entry if a page of the collection was unreadable, even if nothing was changed.
@@ -270,14 +272,14 @@ class ChangedValue {
     std::string data;
     if constexpr (kType == ValueType::kStream) {
       data = contents_->encoded();
-      if (!contents_->is_dirty()) call_.keys->skip_stream_wakeup();
+      if (!contents_->should_wake_readers()) call_.keys->skip_stream_wakeup();
     } else if constexpr (kType == ValueType::kHash) {
       data = contents_->encoded();
     } else {
       data = collection.encoded();
     }
     if (!check_page_reads()) return;
-    call_.keys->count_copied_bytes(collection.read_bytes() + collection.written_bytes());
+    call_.keys->count_copied_bytes(collection.bytes_read() + collection.bytes_written());
     if (collection_calls_detail::should_keep_key(*contents_)) {
       call_.keys->put(key_, data, expires_at_ms_, kType);
     } else {
@@ -288,13 +290,14 @@ class ChangedValue {
  private:
   void open(std::string_view data) {
     Batch& rows = call_.keys->rows();
-    auto new_id = [this] { return call_.keys->new_collection(key_); };
+    auto new_id = [this] { return call_.keys->new_collection_id(key_); };
     if constexpr (kType == ValueType::kSortedSet || kType == ValueType::kStream) {
       contents_ = std::make_unique<Contents<kType>>(rows, data, new_id);
     } else if constexpr (kType == ValueType::kHash) {
       contents_ = std::make_unique<Hash>(rows, data, call_.keys->expiry_cutoff_ms(), new_id);
     } else {
-      contents_ = std::make_unique<Collection>(rows, data, collections::order_of(kType), new_id);
+      contents_ =
+          std::make_unique<Collection>(rows, data, collections::element_order_of(kType), new_id);
     }
     if constexpr (kType == ValueType::kSortedSet) {
       if (call_.keys->cluster_version() >= ClusterVersion::k1_1) contents_->limit_erase_memory();
@@ -305,7 +308,7 @@ class ChangedValue {
   bool check_page_reads() {
     if (contents_ == nullptr) return true;
     const bool failed = contents_->failed();
-    if (failed) call_.keys->fail();
+    if (failed) call_.keys->mark_read_failed();
     return !failed;
   }
 
@@ -320,7 +323,7 @@ class ChangedValue {
 // Removes the named elements from a collection, for HDEL and SREM.
 template <ValueType kType>
 void erase_elements(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedValue<kType> contents(call, call.args[1]);
   if (contents.is_refused()) return;
   const std::uint64_t erased = contents->erase_all(call.args.subspan(2));
@@ -331,21 +334,21 @@ void erase_elements(WriteCall& call) {
 // ---- Random choice ------------------------------------------------------------------------------
 
 // A random number generator (splitmix64). Equal seeds give equal numbers on every machine.
-class RandomNumbers {
+class RandomGenerator {
  public:
-  explicit RandomNumbers(std::uint64_t seed) : state_(seed) {}
-  explicit RandomNumbers(const ReadCall& call) : state_(call.random_seed) {
+  explicit RandomGenerator(std::uint64_t seed) : state_(seed) {}
+  explicit RandomGenerator(const ReadCall& call) : state_(call.random_seed) {
     thread_local std::mt19937_64 any{std::random_device{}()};
     if (state_ == 0) state_ = any();
   }
   // Returns a random number in [0, end).
-  [[nodiscard]] std::uint64_t below(std::uint64_t end) { return splitmix64(state_) % end; }
+  [[nodiscard]] std::uint64_t next_below(std::uint64_t end) { return splitmix64(state_) % end; }
   // Returns up to `count` distinct numbers below `end`, in ascending order. Floyd's algorithm needs
   // only one random number per result, however large `end` is.
-  [[nodiscard]] std::vector<std::uint64_t> distinct(std::uint64_t count, std::uint64_t end) {
+  [[nodiscard]] std::vector<std::uint64_t> sample_distinct(std::uint64_t count, std::uint64_t end) {
     std::set<std::uint64_t> chosen;
     for (std::uint64_t last = end - std::min(count, end); last < end; ++last) {
-      if (!chosen.insert(below(last + 1)).second) chosen.insert(last);
+      if (!chosen.insert(next_below(last + 1)).second) chosen.insert(last);
     }
     return {chosen.begin(), chosen.end()};
   }
@@ -356,7 +359,7 @@ class RandomNumbers {
 };
 
 // Parses and answers HRANDFIELD, SRANDMEMBER and ZRANDMEMBER.
-struct RandomChoice {
+struct RandomElementsRequest {
   // How many elements to pick; if negative, they may repeat.
   std::optional<std::int64_t> count = {};
   bool with_values = false;
@@ -367,8 +370,8 @@ struct RandomChoice {
   // Picks random elements of `contents`, which may be null, and calls visit(element) to write each
   // one to the reply.
   template <class Elements, class Visit>
-  void answer(const ReadCall& call, resp::Writer& reply, CollectionReader& in, Elements* contents,
-              Visit visit) const;
+  void reply_with_elements(const ReadCall& call, resp::Writer& reply, CollectionReader& in,
+                           Elements* contents, Visit visit) const;
 };
 
 // ---- Scans --------------------------------------------------------------------------------------
@@ -388,10 +391,11 @@ Contents<kType>* CollectionReader::add(std::string_view key, const StoredValue& 
   if constexpr (kType == ValueType::kSortedSet || kType == ValueType::kStream) {
     contents = std::make_shared<Contents<kType>>(call_.map, value.data);
   } else if constexpr (kType == ValueType::kHash) {
-    contents = has_field_times(value) ? open_hash_with_expiry(key, value)
-                                      : std::make_shared<Hash>(call_.map, value.data, 0);
+    contents = has_field_expiry_times(value) ? open_hash_with_expiry(key, value)
+                                             : std::make_shared<Hash>(call_.map, value.data, 0);
   } else {
-    contents = std::make_shared<Collection>(call_.map, value.data, collections::order_of(kType));
+    contents =
+        std::make_shared<Collection>(call_.map, value.data, collections::element_order_of(kType));
   }
   Collection* collection = &collection_calls_detail::collection_of(*contents);
   opened_keys_.push_back({std::string(key), value.mod_index, contents, collection});
@@ -422,8 +426,8 @@ inline Lookup CollectionReader::finish() {
   for (const OpenedKey& opened : opened_keys_) {
     if (opened.collection == nullptr) continue;
     has_pages = has_pages || !opened.collection->is_packed();
-    call_.scratch.read_bytes += opened.collection->read_bytes();
-    if (read_status_ == Lookup::kFound) read_status_ = opened.collection->problem();
+    call_.scratch.read_bytes += opened.collection->bytes_read();
+    if (read_status_ == Lookup::kFound) read_status_ = opened.collection->read_status();
   }
   // Check that no key changed during the read. Reading a single row is atomic and needs no check. A
   // failed read is checked too, because a concurrent change can make pages look damaged.
@@ -438,26 +442,27 @@ inline Lookup CollectionReader::finish() {
 }
 
 template <class Answer>
-Lookup answer_from(const ReadCall& call, resp::Writer& reply, Answer answer) {
-  constexpr int kAttempts = 3;
+Lookup answer_from_collections(const ReadCall& call, resp::Writer& reply, Answer answer) {
+  constexpr int kMaxReadAttempts = 3;
   const std::size_t begin = reply.size();
-  for (int attempt = 0; attempt < kAttempts; ++attempt) {
+  for (int attempt = 0; attempt < kMaxReadAttempts; ++attempt) {
     CollectionReader in(call, reply);
     answer(in);
     const Lookup lookup = in.finish();
-    if (lookup == Lookup::kFound && in.has_room() && !in.has_wrong_type()) return lookup;
+    if (lookup == Lookup::kFound && in.is_within_memory_limit() && !in.has_wrong_type())
+      return lookup;
     reply.cut_back(begin);
     if (lookup == Lookup::kAbsent) continue;
     if (lookup != Lookup::kFound) return lookup;
     if (in.has_wrong_type()) {
       reply.error(kWrongType);
     } else {
-      call.scratch.is_exceeded = true;
+      call.scratch.is_budget_exceeded = true;
       reply.error("ERR reply too large: ask for fewer elements at once");
     }
     return Lookup::kFound;
   }
-  return Lookup::kNotInMemory;  // the caller retries on a snapshot (DiskRead::kSnapshotScan)
+  return Lookup::kNotInMemory;  // the caller retries on a snapshot (DiskReadKind::kSnapshotScan)
 }
 
 // ---- Writing
@@ -466,20 +471,20 @@ template <class Read>
 bool read_during_write(WriteCall& call, Read read) {
   ReadScratch scratch;
   const ReadTimes times{call.keys->expiry_cutoff_ms(), call.keys->expiry_cutoff_ms()};
-  ReadCall reading{call.keys->batch(), call.args, 0, scratch, times};
-  reading.first_key = kNoKey;
+  ReadCall reading{call.keys->read_only_rows(), call.args, 0, scratch, times};
+  reading.first_key = kNoKeyPosition;
   reading.cluster_version = call.keys->cluster_version();
-  reading.database = call.keys->database();
-  reading.number = call.keys->database_number();
+  reading.database = call.keys->selected_database();
+  reading.database_number = call.keys->database_number();
   reading.budget = call.keys->rows().budget();
   CollectionReader in(reading, call.reply);
   const std::size_t begin = call.reply.size();
   read(in);
   const Lookup lookup = in.finish();
   call.keys->count_copied_bytes(scratch.read_bytes);
-  if (!in.has_room()) call.keys->rows().mark_exceeded();
-  if (lookup != Lookup::kFound || !in.has_room()) {
-    call.keys->fail();
+  if (!in.is_within_memory_limit()) call.keys->rows().mark_over_budget();
+  if (lookup != Lookup::kFound || !in.is_within_memory_limit()) {
+    call.keys->mark_read_failed();
     return false;
   }
   if (!in.has_wrong_type()) return true;
@@ -502,8 +507,8 @@ ChangedValue<kType>::ChangedValue(WriteCall& call, std::string_view key) : call_
 
 // ---- Random choice
 
-inline bool RandomChoice::parse(const ReadCall& call, resp::Writer& reply,
-                                std::string_view option) {
+inline bool RandomElementsRequest::parse(const ReadCall& call, resp::Writer& reply,
+                                         std::string_view option) {
   if (call.args.size() < 3) return true;
   count = arguments::parse_signed_count(reply, call.args[2]);
   if (!count) return false;
@@ -522,20 +527,21 @@ inline bool RandomChoice::parse(const ReadCall& call, resp::Writer& reply,
 }
 
 template <class Elements, class Visit>
-void RandomChoice::answer(const ReadCall& call, resp::Writer& reply, CollectionReader& in,
-                          Elements* contents, Visit visit) const {
+void RandomElementsRequest::reply_with_elements(const ReadCall& call, resp::Writer& reply,
+                                                CollectionReader& in, Elements* contents,
+                                                Visit visit) const {
   if (contents == nullptr || contents->empty()) return count ? reply.array(0) : reply.null();
-  RandomNumbers random(call);
+  RandomGenerator random(call);
   const std::uint64_t size = contents->size();
   const auto show = [&](std::uint64_t first, std::uint64_t elements = 1) {
     return contents->visit(first, elements, Direction::kForward, [&](const Element& element) {
       if (with_values && reply.protocol() == resp::Protocol::kResp3) reply.array(2);
       visit(element);
-      return in.has_room();
-    }) && in.has_room();
+      return in.is_within_memory_limit();
+    }) && in.is_within_memory_limit();
   };
   if (!count) {
-    (void)show(random.below(size));
+    (void)show(random.next_below(size));
     return;
   }
   const bool repeats = *count < 0;
@@ -546,12 +552,12 @@ void RandomChoice::answer(const ReadCall& call, resp::Writer& reply, CollectionR
   const bool is_flat = with_values && reply.protocol() == resp::Protocol::kResp2;
   reply.array(static_cast<std::size_t>(is_flat ? 2 * reply_count : reply_count));
   if (repeats) {
-    for (std::uint64_t i = 0; i < reply_count && show(random.below(size)); ++i) {
+    for (std::uint64_t i = 0; i < reply_count && show(random.next_below(size)); ++i) {
     }
     return;
   }
   if (returns_all) return (void)show(0, size);
-  for (const std::uint64_t rank : random.distinct(reply_count, size)) {
+  for (const std::uint64_t rank : random.sample_distinct(reply_count, size)) {
     if (!show(rank)) return;
   }
 }
@@ -559,22 +565,23 @@ void RandomChoice::answer(const ReadCall& call, resp::Writer& reply, CollectionR
 // Answers HSCAN, SSCAN or ZSCAN. As in Redis, invalid options are ignored if the key is absent.
 template <ValueType kType, class Next>
 Lookup answer_scan(const ReadCall& call, resp::Writer& reply, Next next) {
-  const auto cursor = arguments::cursor(reply, call.args[2]);
+  const auto cursor = arguments::parse_scan_cursor(reply, call.args[2]);
   if (!cursor) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     auto* contents = in.open<kType>(call.args[1]);
     std::vector<std::string> found;
     std::uint64_t next_cursor = 0;
     if (contents != nullptr) {
-      arguments::ElementScan scan{*cursor};
+      arguments::ElementScanOptions scan{*cursor};
       if (!arguments::parse_scan_options(reply, call.args.subspan(3), scan,
                                          kType == ValueType::kHash))
         return;
-      scan.glob = GlobMatcher((call.budget.is_urgent ? 1 : 64) * GlobMatcher::kEventLoopSteps);
+      scan.glob = GlobMatcher((call.budget.must_finish_quickly ? 1 : 64) *
+                              GlobMatcher::kMaxStepsOnEventLoop);
       next_cursor = next(*contents, scan, found);
-      if (!in.count_work(2 * scan.glob.steps())) return;
-      if (scan.glob.is_exhausted()) {
-        if (in.begin_long_work()) reply.error(kPatternTooSlowError);
+      if (!in.charge_read_bytes(2 * scan.glob.steps_used())) return;
+      if (scan.glob.is_over_step_limit()) {
+        if (in.try_begin_long_work()) reply.error(kPatternTooSlowError);
         return;
       }
     }

@@ -24,15 +24,15 @@ namespace seshat {
 namespace collections {
 
 // Returns the order in which a collection of this type stores its elements.
-[[nodiscard]] constexpr Order order_of(ValueType type) {
-  if (type == ValueType::kList) return Order::kPosition;
-  if (type == ValueType::kStream) return Order::kKey;
-  return type == ValueType::kSortedSet ? Order::kScore : Order::kHash;
+[[nodiscard]] constexpr ElementOrder element_order_of(ValueType type) {
+  if (type == ValueType::kList) return ElementOrder::kPosition;
+  if (type == ValueType::kStream) return ElementOrder::kKey;
+  return type == ValueType::kSortedSet ? ElementOrder::kScore : ElementOrder::kHash;
 }
 
 }  // namespace collections
 
-[[nodiscard]] constexpr std::string_view name_of(ValueType type) {
+[[nodiscard]] constexpr std::string_view value_type_name(ValueType type) {
   switch (type) {
     case ValueType::kHash:
       return "hash";
@@ -55,7 +55,7 @@ namespace collections {
 [[nodiscard]] inline std::optional<ValueType> parse_value_type(std::string_view name) {
   for (const ValueType type : {ValueType::kString, ValueType::kHash, ValueType::kList,
                                ValueType::kSet, ValueType::kSortedSet, ValueType::kStream}) {
-    if (equals_ignoring_case(name, name_of(type))) return type;
+    if (equals_ignoring_case(name, value_type_name(type))) return type;
   }
   return std::nullopt;
 }
@@ -66,12 +66,12 @@ namespace collections {
   return data.size() <= kMaxEmbstrBytes ? "embstr" : "raw";
 }
 
-[[nodiscard]] inline std::string_view encoding_of(ValueType type,
-                                                  collections::Collection& collection) {
+[[nodiscard]] inline std::string_view encoding_of_collection(ValueType type,
+                                                             collections::Collection& collection) {
   using collections::Direction;
   using collections::Element;
   // Redis' default limits for its compact encodings, listpack and intset.
-  constexpr std::uint64_t kMaxHashFields = 512;
+  constexpr std::uint64_t kMaxListpackHashFields = 512;
   constexpr std::uint64_t kMaxIntsetMembers = 512;
   constexpr std::uint64_t kMaxListpackMembers = 128;
   constexpr std::size_t kMaxListpackElementBytes = 64;
@@ -96,8 +96,8 @@ namespace collections {
   };
   switch (type) {
     case ValueType::kHash:
-      if (!all(kMaxHashFields, is_short)) return "hashtable";
-      return collection.head().empty() ? "listpack" : "listpackex";
+      if (!all(kMaxListpackHashFields, is_short)) return "hashtable";
+      return collection.metadata().empty() ? "listpack" : "listpackex";
     case ValueType::kSet:
       if (all(kMaxIntsetMembers, is_integer)) return "intset";
       return all(kMaxListpackMembers, is_short) ? "listpack" : "hashtable";

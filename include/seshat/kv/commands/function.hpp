@@ -38,7 +38,7 @@ namespace seshat::function_commands {
 // ---- The code of a library ----------------------------------------------------------------------
 
 // The parsed first line of a library: "#!lua name=mylib".
-struct Header {
+struct LibraryHeader {
   std::string_view source;  // the library's code after the first line, including the line break
   std::string_view name;
   // Why the line is invalid; empty if it is valid.
@@ -61,20 +61,20 @@ inline std::string_view without_quotes(std::string_view text) {
 }
 
 // Parses the first line of a library, such as "#!lua name=mylib".
-inline Header read_header(std::string_view code) {
-  constexpr std::string_view kName = "name=";
+inline LibraryHeader parse_library_header(std::string_view code) {
+  constexpr std::string_view kNameOptionPrefix = "name=";
   if (code.size() > script_commands::kMaxScriptBytes) {
     return {{}, {}, "ERR the library is larger than 1 MB; load it as several libraries"};
   }
   if (!code.starts_with("#!")) return {{}, {}, "ERR Missing library metadata"};
   const std::size_t end = code.find('\n');
   if (end == code.npos) return {{}, {}, "ERR Invalid library metadata"};
-  Header header{code.substr(end), {}};
+  LibraryHeader header{code.substr(end), {}};
   std::string_view line = code.substr(0, end);
   const std::string_view engine = take_word(line).substr(2);
   bool has_name = false;
   for (std::string_view word = take_word(line); !word.empty(); word = take_word(line)) {
-    if (!equals_ignoring_case(word.substr(0, kName.size()), kName)) {
+    if (!equals_ignoring_case(word.substr(0, kNameOptionPrefix.size()), kNameOptionPrefix)) {
       header.problem = "ERR Invalid metadata value given: " + std::string(word);
       return header;
     }
@@ -83,12 +83,12 @@ inline Header read_header(std::string_view code) {
       return header;
     }
     has_name = true;
-    header.name = without_quotes(word.substr(kName.size()));
+    header.name = without_quotes(word.substr(kNameOptionPrefix.size()));
   }
   if (!has_name) {
     header.problem = "ERR Library name was not given";
-  } else if (!script::is_function_name(header.name)) {
-    header.problem = script::kInvalidNameText;
+  } else if (!script::is_valid_function_name(header.name)) {
+    header.problem = script::kInvalidLibraryNameError;
   } else if (!equals_ignoring_case(engine, "lua")) {
     header.problem = "ERR Engine '" + std::string(engine) + "' not found";
   }
@@ -96,7 +96,7 @@ inline Header read_header(std::string_view code) {
 }
 
 // A validated library that is ready to be stored: its name, functions and code.
-struct NewLibrary {
+struct CompiledLibrary {
   FunctionLibrary library;
   std::string_view code;
 };
@@ -104,29 +104,31 @@ struct NewLibrary {
 #ifdef SESHAT_WITH_LUA
 
 // Runs a library's code to find the functions that it registers. Returns nullopt after writing an
-// error reply, or if this node can't apply the entry now. If `call.checking()`, it checks only the
+// error reply, or if this node can't apply the entry now. If `call.is_validating()`, it checks only the
 // header, and always returns nullopt.
-inline std::optional<NewLibrary> compile_library(WriteCall& call, std::string_view code) {
-  script::Interpreter& lua = script_commands::interpreter();
-  if (!lua.problem().empty()) {
-    if (!call.checking()) call.keys->fail();
-    call.reply.error("ERR functions can't run here: " + std::string(lua.problem()));
+inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::string_view code) {
+  script::Interpreter& lua = script_commands::thread_interpreter();
+  if (!lua.init_error().empty()) {
+    if (!call.is_validating()) call.keys->mark_read_failed();
+    call.reply.error("ERR functions can't run here: " + std::string(lua.init_error()));
     return std::nullopt;
   }
-  const Header header = read_header(code);
+  const LibraryHeader header = parse_library_header(code);
   if (!header.problem.empty()) {
     call.reply.error(header.problem);
     return std::nullopt;
   }
-  if (call.checking() || !script_commands::may_compile(*call.keys)) return std::nullopt;
+  if (call.is_validating() || !script_commands::allow_or_defer_compile(*call.keys))
+    return std::nullopt;
   const std::string sha1 = *sha1_from_hex(sha1_hex(code));
-  lua.set_version(call.keys->cluster_version());
-  const script::Interpreter::Library* const loaded = lua.load(sha1, header.source, call.reply);
+  lua.set_cluster_version(call.keys->cluster_version());
+  const script::Interpreter::Library* const loaded =
+      lua.load_library(sha1, header.source, call.reply);
   (void)call.keys->rows().count_work(code.size() * script_commands::kWorkPerHashedByte +
-                                     lua.compilation().steps * kWorkPerStep);
+                                     lua.last_compile_result().steps * kWorkPerLuaInstruction);
   if (loaded == nullptr) return std::nullopt;
   if (!loaded->functions.empty()) {
-    return NewLibrary{{std::string(header.name), sha1, loaded->functions}, code};
+    return CompiledLibrary{{std::string(header.name), sha1, loaded->functions}, code};
   }
   call.reply.error("ERR No functions registered");
   return std::nullopt;
@@ -134,9 +136,9 @@ inline std::optional<NewLibrary> compile_library(WriteCall& call, std::string_vi
 
 #else
 
-inline std::optional<NewLibrary> compile_library(WriteCall& call, std::string_view /*code*/) {
-  if (!call.checking()) call.keys->fail();
-  call.reply.error(script::kNotAvailable);
+inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::string_view /*code*/) {
+  if (!call.is_validating()) call.keys->mark_read_failed();
+  call.reply.error(script::kLuaUnavailableError);
   return std::nullopt;
 }
 
@@ -147,26 +149,26 @@ inline std::optional<NewLibrary> compile_library(WriteCall& call, std::string_vi
 // Adds libraries to `store`, and saves the store. On failure, writes an error reply, saves nothing
 // and returns false. `quote` is the quotation mark for library names in errors. With several
 // shards, loading the same code twice is allowed, because clients send the code to every master.
-inline bool add_libraries(WriteCall& call, FunctionStore& store, std::vector<NewLibrary> added,
+inline bool add_libraries(WriteCall& call, FunctionStore& store, std::vector<CompiledLibrary> added,
                           bool replaces, std::string_view quote) {
-  for (const NewLibrary& next : added) {
+  for (const CompiledLibrary& next : added) {
     const std::string& name = next.library.name;
-    const bool is_repeated =
-        call.entry->scope.kind != KeyScope::Kind::kAll && store.has_code(next.library.sha1);
-    if (store.erase(name) && !replaces && !is_repeated) {
+    const bool is_repeated = call.entry->scope.kind != KeyScope::Kind::kAll &&
+                             store.has_library_with_sha1(next.library.sha1);
+    if (store.erase_library(name) && !replaces && !is_repeated) {
       const std::string quoted = std::string(quote) + name + std::string(quote);
       call.reply.error("ERR Library " + quoted + " already exists");
       return false;
     }
   }
   HashSet<std::string> names = store.function_names();
-  for (NewLibrary& next : added) {
+  for (CompiledLibrary& next : added) {
     for (const script::LibraryFunction& function : next.library.functions) {
       if (names.insert(to_upper(function.name)).second) continue;
       call.reply.error("ERR Function " + function.name + " already exists");
       return false;
     }
-    store.add(std::move(next.library), next.code);
+    store.add_library(std::move(next.library), next.code);
   }
   if (store.save()) return true;
   call.reply.error("ERR too many functions: delete libraries that you do not need");
@@ -176,25 +178,25 @@ inline bool add_libraries(WriteCall& call, FunctionStore& store, std::vector<New
 // Returns the code of each library in the payload of FUNCTION RESTORE. Returns nullopt after
 // writing an error reply, or if the work limit is exceeded.
 inline std::optional<std::vector<std::string>> parse_restore_payload(const WriteCall& call) {
-  constexpr std::size_t kMaxBytes = 16 << 20;  // limit for the decompressed payload
+  constexpr std::size_t kMaxPayloadBytes = 16 << 20;  // limit for the decompressed payload
   std::vector<std::string> codes;
-  const auto records = dump_payloads::without_footer(call.args[2]);
+  const auto records = dump_payloads::verify_and_strip_footer(call.args[2]);
   if (!records) {
     call.reply.error("ERR DUMP payload version or checksum are wrong");
     return std::nullopt;
   }
-  const std::uint64_t max_work_bytes = dump_payloads::max_work_bytes(call);
-  dump_payloads::Input input(*records, kMaxBytes);
-  input->limit_work(max_work_bytes);
+  const std::uint64_t max_work_bytes = dump_payloads::validation_work_limit(call);
+  dump_payloads::PayloadReader input(*records, kMaxPayloadBytes);
+  input->set_work_limit(max_work_bytes);
   bool are_libraries = true;
-  for (std::size_t size_bytes = 0; !input->reached_end() && size_bytes <= kMaxBytes;) {
-    are_libraries = input->read_byte() == backup::kRdbLibrary;
+  for (std::size_t size_bytes = 0; !input->reached_end() && size_bytes <= kMaxPayloadBytes;) {
+    are_libraries = input->read_byte() == backup::kRdbLibraryOpcode;
     if (!are_libraries) break;
     input->read_string(codes.emplace_back());
     size_bytes += sizeof(std::string) + codes.back().size();  // even empty strings take memory
   }
-  (void)call.count_work_since(ClusterVersion::k1_1, input->work_bytes());
-  if (input->work_bytes() > max_work_bytes) return std::nullopt;
+  (void)call.count_work_from_version(ClusterVersion::k1_1, input->work_units());
+  if (input->work_units() > max_work_bytes) return std::nullopt;
   if (are_libraries && input->is_valid() && input->reached_end()) return codes;
   call.reply.error(are_libraries ? "ERR Bad data format" : "ERR given type is not a function");
   return std::nullopt;
@@ -211,18 +213,18 @@ inline void load(WriteCall& call) {
   if (!added) return;
   const std::string name = added->library.name;
   FunctionStore store(call.keys->rows());
-  if (store.failed()) return call.keys->fail();
+  if (store.failed()) return call.keys->mark_read_failed();
   if (add_libraries(call, store, {*std::move(added)}, !options.empty(), "'")) {
     call.reply.bulk(name);
   }
 }
 
 // Executes FUNCTION DELETE library.
-inline void remove(WriteCall& call) {
-  if (call.checking()) return;
+inline void delete_library(WriteCall& call) {
+  if (call.is_validating()) return;
   FunctionStore store(call.keys->rows());
-  if (store.failed()) return call.keys->fail();
-  if (!store.erase(call.args[2])) return call.reply.error("ERR Library not found");
+  if (store.failed()) return call.keys->mark_read_failed();
+  if (!store.erase_library(call.args[2])) return call.reply.error("ERR Library not found");
   (void)store.save();
   call.reply.simple_string("OK");
 }
@@ -232,9 +234,9 @@ inline void flush(WriteCall& call) {
   if (!script_commands::are_flush_options_valid(call.args)) {
     return call.reply.error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
   }
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   FunctionStore store(call.keys->rows());
-  if (store.failed()) return call.keys->fail();
+  if (store.failed()) return call.keys->mark_read_failed();
   store.erase_all();
   (void)store.save();
   call.reply.simple_string("OK");
@@ -251,7 +253,7 @@ inline void restore(WriteCall& call) {
   }
   const auto codes = parse_restore_payload(call);
   if (!codes) return;
-  std::vector<NewLibrary> added;
+  std::vector<CompiledLibrary> added;
   for (const std::string& code : *codes) {
     auto next = compile_library(call, code);
     if (!next) return;
@@ -261,9 +263,9 @@ inline void restore(WriteCall& call) {
     }
     added.push_back(*std::move(next));
   }
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   FunctionStore store(call.keys->rows());
-  if (store.failed()) return call.keys->fail();
+  if (store.failed()) return call.keys->mark_read_failed();
   if (flushes) store.erase_all();
   if (add_libraries(call, store, std::move(added), replaces, "")) {
     call.reply.simple_string("OK");
@@ -275,7 +277,7 @@ inline void restore(WriteCall& call) {
 // Reads the list of all libraries. Returns kFound even if there are none.
 inline Lookup read_all_libraries(const ReadCall& call, std::vector<FunctionLibrary>& libraries) {
   const Lookup lookup = read_libraries(call.map, libraries);
-  return ReadCall::answered(lookup);
+  return ReadCall::to_read_result(lookup);
 }
 
 // Calls visit(code) for each library until `visit` returns false. Returns kNotInMemory, which makes
@@ -295,7 +297,7 @@ Lookup for_each_library_code(const ReadCall& call, const std::vector<FunctionLib
 
 // Replies with the error "reply too large", and records that the read has exceeded its limit.
 inline void refuse_large_reply(const ReadCall& call, resp::Writer& reply) {
-  call.scratch.is_exceeded = true;
+  call.scratch.is_budget_exceeded = true;
   reply.error(
       "ERR reply too large: ask for one library at a time, with FUNCTION LIST WITHCODE "
       "LIBRARYNAME");
@@ -327,15 +329,15 @@ inline std::optional<ListOptions> parse_list_options(Args args, resp::Writer& re
   return options;
 }
 
-inline void reply_function(const script::LibraryFunction& function, resp::Writer& reply) {
+inline void reply_function_info(const script::LibraryFunction& function, resp::Writer& reply) {
   reply.map(3);
   reply.field("name", function.name);
   reply.bulk("description");
   function.description ? reply.bulk(*function.description) : reply.null();
   reply.bulk("flags");
   std::vector<std::string_view> flags;
-  for (const std::string_view flag : script::kFunctionFlags) {
-    if ((function.flags & script::function_flag(flag)) != 0) flags.push_back(flag);
+  for (const std::string_view flag : script::kFunctionFlagNames) {
+    if ((function.flags & script::parse_function_flag(flag)) != 0) flags.push_back(flag);
   }
   reply.set(flags.size());
   for (const std::string_view flag : flags) reply.simple_string(flag);
@@ -349,12 +351,13 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
   Lookup lookup = read_all_libraries(call, libraries);
   if (lookup != Lookup::kFound) return lookup;
   if (options->pattern) {
-    GlobMatcher glob(GlobMatcher::kEventLoopSteps);
+    GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop);
     std::erase_if(libraries, [&](const FunctionLibrary& library) {
-      return !glob.matches(*options->pattern, library.name, Case::kInsensitive);
+      return !glob.matches(*options->pattern, library.name, CaseSensitivity::kInsensitive);
     });
-    if (!call.map.count_work(glob.steps())) return Lookup::kNotInMemory;
-    if (glob.is_exhausted()) return script_commands::refuse(reply, kPatternTooSlowError);
+    if (!call.map.count_work(glob.steps_used())) return Lookup::kNotInMemory;
+    if (glob.is_over_step_limit())
+      return script_commands::reply_with_error(reply, kPatternTooSlowError);
   }
   std::vector<std::string> codes;
   std::size_t size_bytes = 0;
@@ -378,7 +381,7 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
     reply.bulk("LUA");
     reply.bulk("functions");
     reply.array(libraries[i].functions.size());
-    for (const auto& function : libraries[i].functions) reply_function(function, reply);
+    for (const auto& function : libraries[i].functions) reply_function_info(function, reply);
     if (!options->with_code) continue;
     reply.field("library_code", codes[i]);
   }
@@ -427,12 +430,12 @@ inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
 
 // ---- FCALL --------------------------------------------------------------------------------------
 
-inline constexpr std::string_view kNotFound = "ERR Function not found";
+inline constexpr std::string_view kFunctionNotFoundError = "ERR Function not found";
 
 // Returns the error text for an invalid numkeys argument of FCALL, or "" if it is valid.
 inline std::string_view key_count_error(Args args) {
   const bool is_number = resp::parse_integer(args[2]).has_value();
-  return is_number ? script_commands::key_count_error(args) : "ERR Bad number of keys provided";
+  return is_number ? script_commands::numkeys_error(args) : "ERR Bad number of keys provided";
 }
 
 // Returns the error text if FCALL_RO calls a function that may write, and otherwise "".
@@ -446,39 +449,42 @@ inline std::string_view read_only_call_error(std::string_view command,
 #ifdef SESHAT_WITH_LUA
 
 // Builds the Script that executes the FCALL request `args`. `code` is the function's library.
-inline script::Script script_of(Args args, const FoundFunction& function, std::string_view code) {
-  script::Script script = script_commands::script_of(args, function.sha1, read_header(code).source);
+inline script::Script make_fcall_script(Args args, const FoundFunction& function,
+                                        std::string_view code) {
+  script::Script script =
+      script_commands::make_script(args, function.sha1, parse_library_header(code).source);
   script.function = function.name;
   return script;
 }
 
 // Executes FCALL or FCALL_RO as part of a log entry.
-inline void apply(WriteCall& call) {
-  const Batch& rows = call.keys->batch();
+inline void apply_fcall(WriteCall& call) {
+  const Batch& rows = call.keys->read_only_rows();
   FoundFunction function;
   const Lookup lookup = find_function(rows, call.args[1], function);
-  if (lookup == Lookup::kAbsent) return call.reply.error(kNotFound);
+  if (lookup == Lookup::kAbsent) return call.reply.error(kFunctionNotFoundError);
   std::string code;
   if (lookup != Lookup::kFound || read_library_code(rows, function.sha1, code) != Lookup::kFound) {
-    return call.keys->fail();
+    return call.keys->mark_read_failed();
   }
   std::string_view refusal = key_count_error(call.args);
   if (refusal.empty()) refusal = read_only_call_error(call.name, function);
   if (!refusal.empty()) return call.reply.error(refusal);
-  script_commands::run_script(*call.entry, script_of(call.args, function, code), function.flags);
+  script_commands::run_script_for_entry(*call.entry, make_fcall_script(call.args, function, code),
+                                        function.flags);
 }
 
 // Tries to run FCALL or FCALL_RO as a read. Returns kAbsent if the call needs a log entry.
-inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
-  using script_commands::refuse;
-  const script_commands::RecordingMap map(call);
+inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
+  using script_commands::reply_with_error;
+  const script_commands::RepeatableReadMap map(call);
   FoundFunction function;
   const Lookup lookup = find_function(map, call.args[1], function);
-  if (lookup == Lookup::kAbsent) return refuse(reply, kNotFound);
+  if (lookup == Lookup::kAbsent) return reply_with_error(reply, kFunctionNotFoundError);
   if (lookup != Lookup::kFound) return lookup;
   std::string_view refusal = key_count_error(call.args);
   if (refusal.empty()) refusal = read_only_call_error(call.args[0], function);
-  if (!refusal.empty()) return refuse(reply, refusal);
+  if (!refusal.empty()) return reply_with_error(reply, refusal);
   std::string code;
   // Read the library's code. If it is missing, the library was replaced after the lookup above, so
   // return kNotInMemory, which makes the command run again.
@@ -486,38 +492,38 @@ inline Lookup answer(const ReadCall& call, resp::Writer& reply) {
       read != Lookup::kFound) {
     return read == Lookup::kAbsent ? Lookup::kNotInMemory : read;
   }
-  return script_commands::answer(call, map, script_of(call.args, function, code),
-                                 function.is_read_only(), reply);
+  return script_commands::run_script_as_read(
+      call, map, make_fcall_script(call.args, function, code), function.is_read_only(), reply);
 }
 
 #else
 
 // Stubs for builds without Lua. Such a node does not announce support for scripts, so its log never
-// contains an entry that calls apply().
-inline void apply(WriteCall& call) { call.keys->fail(); }
+// contains an entry that calls apply_fcall().
+inline void apply_fcall(WriteCall& call) { call.keys->mark_read_failed(); }
 
-inline Lookup answer(const ReadCall& /*call*/, resp::Writer& reply) {
-  reply.error(script::kNotAvailable);
+inline Lookup try_fcall_as_read(const ReadCall& /*call*/, resp::Writer& reply) {
+  reply.error(script::kLuaUnavailableError);
   return Lookup::kFound;
 }
 
 #endif
 
 inline void fcall(WriteCall& call) {
-  if (!call.checking()) return apply(call);
+  if (!call.is_validating()) return apply_fcall(call);
   const std::string_view count_error = key_count_error(call.args);
   if (!count_error.empty()) return call.reply.error(count_error);
-  if (!script::kIsAvailable) call.reply.error(script::kNotAvailable);
+  if (!script::kIsLuaAvailable) call.reply.error(script::kLuaUnavailableError);
 }
 
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kFunctionCommands = in_group("scripting", std::to_array<Command>({
-    {.name = "function|delete", .write = &remove, .arity = 3,
+inline constexpr auto kFunctionSubcommands = with_default_group("scripting", std::to_array<Command>({
+    {.name = "function|delete", .write = &delete_library, .arity = 3,
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0", .complexity = "O(1)",
      .summary = "Deletes a library with its functions", .arguments = "library-name",
-     .reach = Reach::kEverything, .merge = ReplyMerge::kOneSucceeded},
+     .access_scope = AccessScope::kEverything, .merge = ReplyMergePolicy::kOneSucceeded},
     {.name = "function|dump", .read = &dump, .arity = 2, .flags = kNoScript, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions",
      .summary = "Returns all libraries as bytes for FUNCTION RESTORE"},
@@ -525,8 +531,8 @@ inline constexpr auto kFunctionCommands = in_group("scripting", std::to_array<Co
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions deleted",
      .summary = "Deletes all libraries", .arguments = "[async: ASYNC | SYNC]",
-     .reach = Reach::kEverything},
-    {.name = "function|kill", .read = &script_commands::kill, .arity = 2,
+     .access_scope = AccessScope::kEverything},
+    {.name = "function|kill", .read = &script_commands::script_kill, .arity = 2,
      .flags = kNoScript | kNoMulti | kAllowBusy, .since = "7.0.0", .complexity = "O(1)",
      .summary = "Always an error: functions end by themselves"},
     {.name = "function|list", .read = &list, .arity = -2, .flags = kNoScript, .since = "7.0.0",
@@ -537,29 +543,29 @@ inline constexpr auto kFunctionCommands = in_group("scripting", std::to_array<Co
      .flags = kWrite | kDenyOom | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the length of the code",
      .summary = "Stores a library of functions", .arguments = "[REPLACE] function-code",
-     .reach = Reach::kEverything},
+     .access_scope = AccessScope::kEverything},
     {.name = "function|restore", .write = &restore, .arity = -3,
      .flags = kWrite | kDenyOom | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions on the payload",
      .summary = "Stores the libraries that FUNCTION DUMP has returned",
      .arguments = "serialized-value [policy: FLUSH | APPEND | REPLACE]",
-     .reach = Reach::kEverything},
+     .access_scope = AccessScope::kEverything},
     {.name = "function|stats", .read = &stats, .arity = 2, .flags = kNoScript | kAllowBusy,
      .since = "7.0.0", .complexity = "O(1)", .summary = "Counts libraries and functions"},
 }));
 
-inline constexpr auto kTable = in_group("scripting", std::to_array<Command>({
-    {.name = "fcall", .read = &answer, .write = &fcall, .arity = -3,
+inline constexpr auto kTable = with_default_group("scripting", std::to_array<Command>({
+    {.name = "fcall", .read = &try_fcall_as_read, .write = &fcall, .arity = -3,
      .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
      .since = "7.0.0", .complexity = "Depends on the function.", .summary = "Calls a function",
      .arguments = "function numkeys [key ...] [arg ...]"},
-    {.name = "fcall_ro", .read = &answer, .write = &fcall, .arity = -3,
+    {.name = "fcall_ro", .read = &try_fcall_as_read, .write = &fcall, .arity = -3,
      .flags = kReadOnly | kNoScript | kScripting, .keys = {0, 0, 0, "RO access", 2},
      .since = "7.0.0", .complexity = "Depends on the function.",
      .summary = "Calls a function that does not write",
      .arguments = "function numkeys [key ...] [arg ...]"},
     {.name = "function", .arity = -2, .since = "7.0.0", .complexity = "Depends on subcommand.",
-     .summary = "A container for commands about functions", .subcommands = kFunctionCommands},
+     .summary = "A container for commands about functions", .subcommands = kFunctionSubcommands},
 }));
 // clang-format on
 

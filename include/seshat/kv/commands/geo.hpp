@@ -36,14 +36,14 @@ inline std::string format_fixed_point(double number, int decimals) {
 }
 
 // Formats a longitude or latitude for a reply: 17 decimals, without trailing zeros.
-inline std::string coordinate_text(double degrees) {
+inline std::string format_coordinate(double degrees) {
   std::string text = format_fixed_point(degrees, 17);
   text.erase(text.find_last_not_of('0') + 1);
   if (text.ends_with('.')) text.pop_back();
   return text == "-0" ? "0" : text;
 }
 
-using geohash::Place;
+using geohash::GeoPoint;
 using sorted_set_commands::ScoredMember;
 
 // ---- Arguments
@@ -52,7 +52,7 @@ enum class DistanceOrder : std::uint8_t { kNone, kNearestFirst, kFarthestFirst }
 
 // The parsed arguments of GEOSEARCH, GEORADIUS and their variants.
 struct GeoQuery {
-  geohash::Area area;
+  geohash::SearchArea area;
   std::optional<std::string_view> center_member =
       {};                      // if set, the search is centered on this member
   double meters_per_unit = 1;  // size of the query's distance unit, such as 1000 for km
@@ -62,7 +62,7 @@ struct GeoQuery {
   bool with_distance = false;
   bool with_hash = false;  // WITHHASH: also return each member's geohash score
   bool with_coordinates = false;
-  std::optional<std::string_view> store = {};  // key in which to store the results
+  std::optional<std::string_view> destination_key = {};  // key in which to store the results
   bool stores_distance = false;  // STOREDIST: store distances as scores, instead of geohashes
 };
 
@@ -71,14 +71,14 @@ struct GeoQuery {
 enum class SearchVariant : std::uint8_t { kRadius, kRadiusReadOnly, kSearch, kSearchStore };
 
 // Parses a longitude and a latitude. On failure, writes an error reply and returns nullopt.
-inline std::optional<Place> parse_place(Args texts, resp::Writer& reply) {
-  const auto longitude = arguments::number(texts[0]);
-  const auto latitude = longitude ? arguments::number(texts[1]) : std::nullopt;
+inline std::optional<GeoPoint> parse_geo_point(Args texts, resp::Writer& reply) {
+  const auto longitude = arguments::parse_double(texts[0]);
+  const auto latitude = longitude ? arguments::parse_double(texts[1]) : std::nullopt;
   if (!latitude) {
     reply.error(arguments::kNotAFloat);
     return std::nullopt;
   }
-  const Place place{*longitude, *latitude};
+  const GeoPoint place{*longitude, *latitude};
   if (place.is_valid()) return place;
   // Formats a number with 6 decimals. std::to_string() would be too slow for huge numbers.
   const auto text = [](double number) {
@@ -94,7 +94,7 @@ inline std::optional<Place> parse_place(Args texts, resp::Writer& reply) {
 
 // Parses a distance unit (M, KM, FT or MI) and returns its size in meters.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<double> parse_unit(std::string_view name, resp::Writer& reply) {
+inline std::optional<double> parse_distance_unit(std::string_view name, resp::Writer& reply) {
   if (equals_ignoring_case(name, "m")) return 1;
   if (equals_ignoring_case(name, "km")) return 1000;
   if (equals_ignoring_case(name, "ft")) return 0.3048;
@@ -105,12 +105,12 @@ inline std::optional<double> parse_unit(std::string_view name, resp::Writer& rep
 
 // Parses a radius and its unit into `query`. On failure, writes an error reply and returns false.
 inline bool parse_radius(Args texts, GeoQuery& query, resp::Writer& reply) {
-  const auto radius = arguments::number(texts[0]);
+  const auto radius = arguments::parse_double(texts[0]);
   if (!radius || *radius < 0) {
     reply.error(radius ? "ERR radius cannot be negative" : "ERR need numeric radius");
     return false;
   }
-  const auto meters_per_unit = parse_unit(texts[1], reply);
+  const auto meters_per_unit = parse_distance_unit(texts[1], reply);
   if (!meters_per_unit) return false;
   query.meters_per_unit = *meters_per_unit;
   query.area.radius_m = *radius * *meters_per_unit;
@@ -120,8 +120,8 @@ inline bool parse_radius(Args texts, GeoQuery& query, resp::Writer& reply) {
 // Parses a width, a height and their unit into `query`.
 // On failure, writes an error reply and returns false.
 inline bool parse_box(Args texts, GeoQuery& query, resp::Writer& reply) {
-  const auto width = arguments::number(texts[0]);
-  const auto height = width ? arguments::number(texts[1]) : std::nullopt;
+  const auto width = arguments::parse_double(texts[0]);
+  const auto height = width ? arguments::parse_double(texts[1]) : std::nullopt;
   if (!height) {
     reply.error(width ? "ERR need numeric height" : "ERR need numeric width");
     return false;
@@ -130,7 +130,7 @@ inline bool parse_box(Args texts, GeoQuery& query, resp::Writer& reply) {
     reply.error("ERR height or width cannot be negative");
     return false;
   }
-  const auto meters_per_unit = parse_unit(texts[2], reply);
+  const auto meters_per_unit = parse_distance_unit(texts[2], reply);
   if (!meters_per_unit) return false;
   query.meters_per_unit = *meters_per_unit;
   query.area.width_m = *width * *meters_per_unit;
@@ -147,8 +147,8 @@ struct SeenSearchOptions {
 
 // Parses one FROMMEMBER, FROMLONLAT, BYRADIUS or BYBOX option. Returns the number of arguments
 // consumed, or 0 if it does not recognize the option or has written an error reply.
-inline std::size_t parse_search_option(Args options, SeenSearchOptions& seen_options,
-                                       GeoQuery& query, resp::Writer& reply) {
+inline std::size_t parse_area_option(Args options, SeenSearchOptions& seen_options, GeoQuery& query,
+                                     resp::Writer& reply) {
   const std::string_view name = options[0];
   const std::size_t values = options.size() - 1;
   if (equals_ignoring_case(name, "frommember") && values >= 1 &&
@@ -158,8 +158,8 @@ inline std::size_t parse_search_option(Args options, SeenSearchOptions& seen_opt
     return 2;
   }
   if (equals_ignoring_case(name, "fromlonlat") && values >= 2 && !query.center_member) {
-    const auto place = parse_place(options.subspan(1), reply);
-    query.area.center = place.value_or(Place{});
+    const auto place = parse_geo_point(options.subspan(1), reply);
+    query.area.center = place.value_or(GeoPoint{});
     seen_options.has_center = true;
     return place ? 3 : 0;
   }
@@ -176,7 +176,7 @@ inline std::size_t parse_search_option(Args options, SeenSearchOptions& seen_opt
 
 // Parses one option that shapes the result, such as WITHDIST, COUNT or STORE. Returns the number of
 // arguments consumed, or 0 if it does not recognize the option or has written an error reply.
-inline std::size_t parse_common_option(Args options, SearchVariant variant, GeoQuery& query,
+inline std::size_t parse_result_option(Args options, SearchVariant variant, GeoQuery& query,
                                        resp::Writer& reply) {
   const auto is_option = [&](std::string_view name) {
     return equals_ignoring_case(options[0], name);
@@ -197,14 +197,14 @@ inline std::size_t parse_common_option(Args options, SearchVariant variant, GeoQ
     return set(query.stores_distance);
   if (options.size() < 2) return 0;
   if (is_option("count")) {
-    const auto count = arguments::integer(reply, options[1]);
+    const auto count = arguments::parse_integer_or_reply(reply, options[1]);
     if (count && *count <= 0) reply.error("ERR COUNT must be > 0");
     if (!count || *count <= 0) return 0;
     query.count = static_cast<std::uint64_t>(*count);
     return 2;
   }
   if (variant == SearchVariant::kRadius && (is_option("store") || is_option("storedist"))) {
-    query.store = options[1];
+    query.destination_key = options[1];
     query.stores_distance = is_option("storedist");
     return 2;
   }
@@ -216,7 +216,7 @@ inline std::string options_error(const GeoQuery& query, SearchVariant variant,
                                  const SeenSearchOptions& seen_options, std::string_view command) {
   const bool is_search =
       variant == SearchVariant::kSearch || variant == SearchVariant::kSearchStore;
-  if (query.store && (query.with_distance || query.with_hash || query.with_coordinates)) {
+  if (query.destination_key && (query.with_distance || query.with_hash || query.with_coordinates)) {
     return std::string("ERR ") + (is_search ? "GEOSEARCHSTORE" : "STORE option in GEORADIUS") +
            " is not compatible with WITHDIST, WITHHASH and WITHCOORD options";
   }
@@ -239,9 +239,9 @@ inline bool parse_options(Args options, SearchVariant variant, std::string_view 
   const std::size_t begin = reply.size();
   SeenSearchOptions seen_options;
   while (!options.empty()) {
-    std::size_t used = parse_common_option(options, variant, query, reply);
+    std::size_t used = parse_result_option(options, variant, query, reply);
     if (used == 0 && is_search && reply.size() == begin) {
-      used = parse_search_option(options, seen_options, query, reply);
+      used = parse_area_option(options, seen_options, query, reply);
     }
     if (used == 0) {
       if (reply.size() == begin) reply.error(arguments::kSyntaxError);
@@ -261,7 +261,7 @@ inline bool parse_options(Args options, SearchVariant variant, std::string_view 
 // Parses `GEORADIUS key longitude latitude radius unit ...`.
 inline bool parse_georadius(Args args, SearchVariant variant, GeoQuery& query,
                             resp::Writer& reply) {
-  const auto place = parse_place(args.subspan(2), reply);
+  const auto place = parse_geo_point(args.subspan(2), reply);
   if (!place) return false;
   query.area.center = *place;
   return parse_radius(args.subspan(4), query, reply) &&
@@ -282,7 +282,7 @@ inline bool parse_georadiusbymember(Args args, SearchVariant variant, GeoQuery& 
 struct GeoMatch {
   std::string member;
   double score = 0;
-  Place place;
+  GeoPoint place;
   double distance_m = 0;
 };
 
@@ -303,7 +303,7 @@ inline std::vector<GeoMatch> find_matches(CollectionReader& in, SortedSet& set,
                                           const GeoQuery& query) {
   // Maximum number of members to check on a thread that must not be delayed. Checking one member
   // takes 1 to 2 microseconds.
-  constexpr std::uint64_t kMaxQuickCandidates = 2000;
+  constexpr std::uint64_t kMaxEventLoopCandidates = 2000;
   // The work charged to the command's budget for each member that the search examines.
   constexpr std::uint64_t kWorkPerCandidate = 1000;
   // With COUNT, the matches are sorted and trimmed when they exceed 2 * (COUNT + this number).
@@ -312,17 +312,17 @@ inline std::vector<GeoMatch> find_matches(CollectionReader& in, SortedSet& set,
   std::size_t peak_matches = 0;
   std::uint64_t candidates = 0;
   const std::uint64_t max_matches = query.accepts_any ? query.count : arguments::kMaxInteger;
-  for (const geohash::ScoreRange& scores : geohash::search_cells(query.area)) {
+  for (const geohash::ScoreRange& scores : geohash::covering_score_ranges(query.area)) {
     if (found.size() >= max_matches) break;
     const std::uint64_t first = set.count_below(scores.first);
     const std::uint64_t end = set.count_below(scores.end);
     if (end <= first) continue;
     candidates += end - first;
-    if (!in.count_work((end - first) * kWorkPerCandidate)) break;
-    if (candidates > kMaxQuickCandidates && !in.begin_long_work()) break;
+    if (!in.charge_read_bytes((end - first) * kWorkPerCandidate)) break;
+    if (candidates > kMaxEventLoopCandidates && !in.try_begin_long_work()) break;
     set.visit(first, end - first, Direction::kForward, [&](std::string_view member, double score) {
-      const Place place = geohash::place_of(score);
-      const std::optional<double> distance_m = query.area.distance_to(place);
+      const GeoPoint place = geohash::score_to_point(score);
+      const std::optional<double> distance_m = query.area.distance_if_inside(place);
       if (!distance_m) return true;
       found.push_back({std::string(member), score, place, *distance_m});
       if (query.count > 0 && found.size() / 2 > query.count + kMaxSurplusMatches)
@@ -349,7 +349,7 @@ inline std::optional<std::vector<GeoMatch>> run_query(CollectionReader& in, std:
       reply.error("ERR could not decode requested zset member");
       return std::nullopt;
     }
-    query.area.center = geohash::place_of(*score);
+    query.area.center = geohash::score_to_point(*score);
   }
   found = find_matches(in, *set, query);
   sort_and_limit(found, query);
@@ -359,13 +359,13 @@ inline std::optional<std::vector<GeoMatch>> run_query(CollectionReader& in, std:
 // ---- Replies
 
 inline void reply_coordinate(resp::Writer& reply, double degrees) {
-  const std::string text = coordinate_text(degrees);
+  const std::string text = format_coordinate(degrees);
   if (reply.protocol() == resp::Protocol::kResp2) return reply.bulk(text);
   reply.raw("," + text + "\r\n");
 }
 
 // Writes a location as an array of longitude and latitude.
-inline void reply_place(resp::Writer& reply, const Place& place) {
+inline void reply_geo_point(resp::Writer& reply, const GeoPoint& place) {
   reply.array(2);
   reply_coordinate(reply, place.longitude);
   reply_coordinate(reply, place.latitude);
@@ -383,7 +383,7 @@ inline void reply_match(resp::Writer& reply, const GeoMatch& match, const GeoQue
   if (query.with_distance) reply_distance(reply, match.distance_m / query.meters_per_unit);
   if (query.with_hash)
     reply.integer(static_cast<std::int64_t>(geohash::score_to_bits(match.score)));
-  if (query.with_coordinates) reply_place(reply, match.place);
+  if (query.with_coordinates) reply_geo_point(reply, match.place);
 }
 
 using QueryParser = bool (*)(Args args, SearchVariant variant, GeoQuery& query,
@@ -391,13 +391,13 @@ using QueryParser = bool (*)(Args args, SearchVariant variant, GeoQuery& query,
 
 // Implements GEOSEARCH and the read-only forms of GEORADIUS.
 // As in Redis, WRONGTYPE takes precedence over an invalid option.
-inline Lookup reply_search(const ReadCall& call, resp::Writer& reply, SearchVariant variant,
-                           QueryParser parse) {
+inline Lookup run_search_as_read(const ReadCall& call, resp::Writer& reply, SearchVariant variant,
+                                 QueryParser parse) {
   GeoQuery query;
   std::string problem;
   resp::Writer error_writer(problem, reply.protocol());
   (void)parse(call.args, variant, query, error_writer);
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     if (!problem.empty()) {
       (void)in.open<ValueType::kSortedSet>(call.args[1]);
       return reply.raw(problem);
@@ -406,7 +406,7 @@ inline Lookup reply_search(const ReadCall& call, resp::Writer& reply, SearchVari
     if (!found) return;
     reply.array(found->size());
     for (const GeoMatch& match : *found) {
-      if (!in.has_room()) return;
+      if (!in.is_within_memory_limit()) return;
       reply_match(reply, match, query);
     }
   });
@@ -414,15 +414,15 @@ inline Lookup reply_search(const ReadCall& call, resp::Writer& reply, SearchVari
 
 // Implements GEOSEARCHSTORE, GEORADIUS and GEORADIUSBYMEMBER. Stores the matches if the command
 // names a destination key, and otherwise replies with them.
-inline void search_and_store(WriteCall& call, SearchVariant variant, QueryParser parse) {
+inline void run_search_as_write(WriteCall& call, SearchVariant variant, QueryParser parse) {
   GeoQuery query;
-  if (!parse(call.args, variant, query, call.reply) || call.checking()) return;
+  if (!parse(call.args, variant, query, call.reply) || call.is_validating()) return;
   const std::string_view source = call.args[variant == SearchVariant::kSearchStore ? 2 : 1];
   std::optional<std::vector<GeoMatch>> found;
   const bool read_ok = read_during_write(
       call, [&](CollectionReader& in) { found = run_query(in, source, query, call.reply); });
   if (!read_ok || !found) return;
-  if (!query.store) {
+  if (!query.destination_key) {
     call.reply.array(found->size());
     for (const GeoMatch& match : *found) reply_match(call.reply, match, query);
     return;
@@ -434,26 +434,26 @@ inline void search_and_store(WriteCall& call, SearchVariant variant, QueryParser
         query.stores_distance ? match.distance_m / query.meters_per_unit : match.score;
     members.push_back({std::move(match.member), score});
   }
-  sorted_set_commands::store(call, *query.store, members);
+  sorted_set_commands::store_members_and_reply(call, *query.destination_key, members);
 }
 
 inline bool parse_geosearch(Args args, SearchVariant variant, GeoQuery& query,
                             resp::Writer& reply) {
   const bool stores_result = variant == SearchVariant::kSearchStore;
-  if (stores_result) query.store = args[1];
+  if (stores_result) query.destination_key = args[1];
   return parse_options(args.subspan(stores_result ? 3 : 2), variant, args[0], query, reply);
 }
 
 // Replies with an array that has one element for each requested member. visit(place) writes the
 // element; `place` is null if the member does not exist.
 template <class Visit>
-Lookup reply_places(const ReadCall& call, resp::Writer& reply, Visit visit) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+Lookup reply_member_positions(const ReadCall& call, resp::Writer& reply, Visit visit) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
     reply.array(call.args.size() - 2);
     for (const std::string_view member : call.args.subspan(2)) {
       const auto score = set != nullptr ? set->score(member) : std::nullopt;
-      const Place place = geohash::place_of(score.value_or(0));
+      const GeoPoint place = geohash::score_to_point(score.value_or(0));
       visit(score ? &place : nullptr);
     }
   });
@@ -467,27 +467,28 @@ inline Lookup geodist(const ReadCall& call, resp::Writer& reply) {
     return Lookup::kFound;
   }
   std::optional<double> meters_per_unit = 1;
-  if (call.args.size() == 5) meters_per_unit = parse_unit(call.args[4], reply);
+  if (call.args.size() == 5) meters_per_unit = parse_distance_unit(call.args[4], reply);
   if (!meters_per_unit) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
     const auto from = set != nullptr ? set->score(call.args[2]) : std::nullopt;
     const auto to = from ? set->score(call.args[3]) : std::nullopt;
     if (!to) return reply.null();
-    const double distance_m = geohash::distance_m(geohash::place_of(*from), geohash::place_of(*to));
+    const double distance_m =
+        geohash::distance_m(geohash::score_to_point(*from), geohash::score_to_point(*to));
     reply_distance(reply, distance_m / *meters_per_unit);
   });
 }
 
 inline Lookup geohash(const ReadCall& call, resp::Writer& reply) {
-  return reply_places(call, reply, [&](const geohash::Place* place) {
+  return reply_member_positions(call, reply, [&](const geohash::GeoPoint* place) {
     place != nullptr ? reply.bulk(geohash::geohash_string(*place)) : reply.null();
   });
 }
 
 inline Lookup geopos(const ReadCall& call, resp::Writer& reply) {
-  return reply_places(call, reply, [&](const geohash::Place* place) {
-    place != nullptr ? reply_place(reply, *place) : reply.null_array();
+  return reply_member_positions(call, reply, [&](const geohash::GeoPoint* place) {
+    place != nullptr ? reply_geo_point(reply, *place) : reply.null_array();
   });
 }
 
@@ -496,7 +497,7 @@ inline Lookup geopos(const ReadCall& call, resp::Writer& reply) {
 inline void geoadd(WriteCall& call) {
   sorted_set_commands::ZaddOptions options;
   const Args places =
-      call.args.subspan(sorted_set_commands::parse_add_options(call.args, options, true));
+      call.args.subspan(sorted_set_commands::parse_zadd_options(call.args, options, true));
   if (places.empty() || places.size() % 3 != 0 || (options.nx && options.xx)) {
     return call.reply.error(arguments::kSyntaxError);
   }
@@ -505,18 +506,19 @@ inline void geoadd(WriteCall& call) {
   // scores are in `scores`.
   std::vector<std::string_view> pairs;
   for (std::size_t i = 0; i < places.size(); i += 3) {
-    const auto place = parse_place(places.subspan(i), call.reply);
+    const auto place = parse_geo_point(places.subspan(i), call.reply);
     if (!place) return;
-    scores.push_back(geohash::score_of(*place));
+    scores.push_back(geohash::point_to_score(*place));
     pairs.insert(pairs.end(), {places[i], places[i + 2]});
   }
-  if (!call.checking()) sorted_set_commands::add_members_and_reply(call, pairs, scores, options);
+  if (!call.is_validating())
+    sorted_set_commands::add_members_and_reply(call, pairs, scores, options);
 }
 
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("geo", std::to_array<Command>({
     {.name = "geoadd", .write = &geoadd, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RW update"}, .since = "3.2.0",
      .complexity = "O(log N) for each member, where N is the size of the set",
@@ -537,8 +539,8 @@ inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members returned",
      .summary = "Returns the longitude and latitude of members", .arguments = "key [member ...]",
-     .resp2 = Resp2Form::kNullArrays},
-    {.name = "georadius", .write = &write_with<search_and_store, SearchVariant::kRadius, parse_georadius>,
+     .resp2 = Resp2Conversion::kNullArrays},
+    {.name = "georadius", .write = &write_with_constants<run_search_as_write, SearchVariant::kRadius, parse_georadius>,
      .arity = -6, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "RO access", 0, 0, 6},
      .since = "3.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -546,14 +548,14 @@ inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
      .arguments = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
          "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC] "
          "[store: STORE key | STOREDIST key]"},
-    {.name = "georadius_ro", .read = &read_with<reply_search, SearchVariant::kRadiusReadOnly,
+    {.name = "georadius_ro", .read = &read_with_constants<run_search_as_read, SearchVariant::kRadiusReadOnly,
      parse_georadius>, .arity = -6, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds the members within a distance from a point",
      .arguments = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
          "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC]"},
-    {.name = "georadiusbymember", .write = &write_with<search_and_store, SearchVariant::kRadius,
+    {.name = "georadiusbymember", .write = &write_with_constants<run_search_as_write, SearchVariant::kRadius,
      parse_georadiusbymember>, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RO access", 0, 0, 5}, .since = "3.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -561,14 +563,14 @@ inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
      .arguments = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
          "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC] "
          "[store: STORE key | STOREDIST key]"},
-    {.name = "georadiusbymember_ro", .read = &read_with<reply_search, SearchVariant::kRadiusReadOnly,
+    {.name = "georadiusbymember_ro", .read = &read_with_constants<run_search_as_read, SearchVariant::kRadiusReadOnly,
      parse_georadiusbymember>, .arity = -5, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds the members within a distance from another member",
      .arguments = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
          "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC]"},
-    {.name = "geosearch", .read = &read_with<reply_search, SearchVariant::kSearch, parse_geosearch>,
+    {.name = "geosearch", .read = &read_with_constants<run_search_as_read, SearchVariant::kSearch, parse_geosearch>,
      .arity = -7, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "6.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -577,7 +579,7 @@ inline constexpr auto kTable = in_group("geo", std::to_array<Command>({
          "latitude=double)) (by: (circle: BYRADIUS radius=double (unit: M | KM | FT | MI)) | (box: "
          "BYBOX width=double height=double (unit: M | KM | FT | MI))) [order: ASC | DESC] [count: "
          "COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]"},
-    {.name = "geosearchstore", .write = &write_with<search_and_store, SearchVariant::kSearchStore,
+    {.name = "geosearchstore", .write = &write_with_constants<run_search_as_write, SearchVariant::kSearchStore,
      parse_geosearch>, .arity = -8, .flags = kWrite | kDenyOom, .keys = {1, 2, 1, "OW update"},
      .since = "6.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "

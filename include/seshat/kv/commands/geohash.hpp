@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/geohash.hpp - places on the earth as scores of a sorted set, and their distances.
 //
-//   score_of({13.361389, 38.115556}) ──> 3479099956230698
-//   search_cells(area) ──> at most 9 ranges of scores, in which everything in the area lies
+//   point_to_score({13.361389, 38.115556}) ──> 3479099956230698
+//   covering_score_ranges(area) ──> at most 9 ranges of scores, in which everything in the area lies
 //
 // A score has 52 bits: 26 of the latitude and 26 of the longitude in turn, the longitude first. Its
 // first 2 n bits name one of the 4^n cells of a grid, so the places in a cell have consecutive
@@ -37,7 +37,7 @@ inline constexpr double kMaxLongitude = 180;
 inline constexpr double kMaxLatitude = 85.05112878;
 
 // A position on the earth, in degrees.
-struct Place {
+struct GeoPoint {
   double longitude = 0;
   double latitude = 0;
 
@@ -47,15 +47,15 @@ struct Place {
 };
 
 // A search area: a circle, or a box whose sides run north-south and east-west.
-struct Area {
-  Place center;
+struct SearchArea {
+  GeoPoint center;
   std::optional<double> radius_m = {};  // nullopt if the area is a box
   double width_m = 0;
   double height_m = 0;
 
   // Returns the distance from the center to `place` in meters.
   // Returns nullopt if `place` is outside the area.
-  [[nodiscard]] std::optional<double> distance_to(const Place& place) const;
+  [[nodiscard]] std::optional<double> distance_if_inside(const GeoPoint& place) const;
 };
 
 // The half-open range of scores [first, end).
@@ -100,7 +100,9 @@ struct Cell {
   int precision = 0;  // bits per coordinate
 
   // Returns the cell's geohash: the bits of its column and row, interleaved.
-  [[nodiscard]] std::uint64_t bits() const { return spread_bits(column) << 1 | spread_bits(row); }
+  [[nodiscard]] std::uint64_t geohash_bits() const {
+    return spread_bits(column) << 1 | spread_bits(row);
+  }
   // Returns the cell `east` columns and `north` rows away. The grid wraps around at its edges.
   [[nodiscard]] Cell neighbor(int east, int north) const {
     const std::uint32_t last = (1U << precision) - 1;
@@ -109,8 +111,8 @@ struct Cell {
     if (north != 0) next.row = (row + static_cast<std::uint32_t>(north)) & last;
     return next;
   }
-  [[nodiscard]] DegreeRange longitudes() const { return degree_range(column, kMaxLongitude); }
-  [[nodiscard]] DegreeRange latitudes() const { return degree_range(row, kMaxLatitude); }
+  [[nodiscard]] DegreeRange longitude_range() const { return degree_range(column, kMaxLongitude); }
+  [[nodiscard]] DegreeRange latitude_range() const { return degree_range(row, kMaxLatitude); }
   bool operator==(const Cell&) const = default;
 
  private:
@@ -126,7 +128,7 @@ struct Cell {
 };
 
 // Returns the geohash grid cell that contains `place`, with `precision` bits per coordinate.
-inline Cell cell_of(const Place& place, int precision, double max_latitude = kMaxLatitude) {
+inline Cell cell_of(const GeoPoint& place, int precision, double max_latitude = kMaxLatitude) {
   const auto cells = static_cast<double>(1U << precision);
   const auto number = [&](double degrees, double max_degrees) {
     return static_cast<std::uint32_t>((degrees + max_degrees) / (max_degrees + max_degrees) *
@@ -151,7 +153,7 @@ inline double latitude_distance_m(double from, double to) {
 }
 
 // Returns the precision (Cell::precision) of a grid whose cells are about as large as the search area.
-inline int precision_for(double radius_m, double latitude) {
+inline int precision_for_radius(double radius_m, double latitude) {
   constexpr double kHalfEquatorMeters = 20037726.37;
   if (radius_m == 0) return kMaxPrecision;
   int precision = -1;
@@ -168,10 +170,10 @@ struct BoundingBox {
   DegreeRange latitudes;
 };
 
-inline BoundingBox bounding_box_of(const Area& area) {
+inline BoundingBox bounding_box_of(const SearchArea& area) {
   const double height_m = area.radius_m.value_or(area.height_m / 2);
   const double width_m = area.radius_m.value_or(area.width_m / 2);
-  const Place& center = area.center;
+  const GeoPoint& center = area.center;
   const double north = height_m / kEarthRadiusMeters / kRadiansPerDegree;
   // The area spans the most degrees of longitude at the edge that is nearer to the pole.
   const double edge = center.latitude < 0 ? center.latitude - north : center.latitude + north;
@@ -183,40 +185,40 @@ inline BoundingBox bounding_box_of(const Area& area) {
 
 // Returns whether `cell` and its neighbors together cover `bounds`.
 inline bool neighborhood_covers(const Cell& cell, const BoundingBox& bounds) {
-  return cell.neighbor(0, 1).latitudes().max >= bounds.latitudes.max &&
-         cell.neighbor(0, -1).latitudes().min <= bounds.latitudes.min &&
-         cell.neighbor(1, 0).longitudes().max >= bounds.longitudes.max &&
-         cell.neighbor(-1, 0).longitudes().min <= bounds.longitudes.min;
+  return cell.neighbor(0, 1).latitude_range().max >= bounds.latitudes.max &&
+         cell.neighbor(0, -1).latitude_range().min <= bounds.latitudes.min &&
+         cell.neighbor(1, 0).longitude_range().max >= bounds.longitudes.max &&
+         cell.neighbor(-1, 0).longitude_range().min <= bounds.longitudes.min;
 }
 
 // Encodes `place`, which must be valid, as a sorted-set score.
-[[nodiscard]] inline double score_of(const Place& place) {
-  return static_cast<double>(cell_of(place, kMaxPrecision).bits());
+[[nodiscard]] inline double point_to_score(const GeoPoint& place) {
+  return static_cast<double>(cell_of(place, kMaxPrecision).geohash_bits());
 }
 
 // Decodes a score: returns the center of its cell in the finest grid.
-[[nodiscard]] inline Place place_of(double score) {
+[[nodiscard]] inline GeoPoint score_to_point(double score) {
   const std::uint64_t bits = score_to_bits(score);
   const Cell cell{gather_even_bits(bits >> 1), gather_even_bits(bits), kMaxPrecision};
-  const DegreeRange longitudes = cell.longitudes();
-  const DegreeRange latitudes = cell.latitudes();
+  const DegreeRange longitudes = cell.longitude_range();
+  const DegreeRange latitudes = cell.latitude_range();
   return {std::clamp((longitudes.min + longitudes.max) / 2, -kMaxLongitude, kMaxLongitude),
           std::clamp((latitudes.min + latitudes.max) / 2, -kMaxLatitude, kMaxLatitude)};
 }
 
 // Returns the standard 11-character geohash string of `place`. Each character encodes 5 bits. Only
 // 52 bits are available, so the last character is always 0.
-[[nodiscard]] inline std::string geohash_string(const Place& place) {
-  constexpr std::string_view kDigits = "0123456789bcdefghjkmnpqrstuvwxyz";
+[[nodiscard]] inline std::string geohash_string(const GeoPoint& place) {
+  constexpr std::string_view kBase32Digits = "0123456789bcdefghjkmnpqrstuvwxyz";
   constexpr double kPoleLatitude = 90;
-  const std::uint64_t bits = cell_of(place, kMaxPrecision, kPoleLatitude).bits();
+  const std::uint64_t bits = cell_of(place, kMaxPrecision, kPoleLatitude).geohash_bits();
   std::string text;
-  for (int shift = 47; shift > 0; shift -= 5) text += kDigits[bits >> shift & 31];
+  for (int shift = 47; shift > 0; shift -= 5) text += kBase32Digits[bits >> shift & 31];
   return text + '0';
 }
 
 // Returns the great-circle distance between two places, using the haversine formula.
-[[nodiscard]] inline double distance_m(const Place& from, const Place& to) {
+[[nodiscard]] inline double distance_m(const GeoPoint& from, const GeoPoint& to) {
   using script::elementary::asin;
   using script::elementary::cos;
   using script::elementary::sin;
@@ -230,7 +232,7 @@ inline bool neighborhood_covers(const Cell& cell, const BoundingBox& bounds) {
   return 2.0 * kEarthRadiusMeters * asin(std::sqrt(square));
 }
 
-inline std::optional<double> Area::distance_to(const Place& place) const {
+inline std::optional<double> SearchArea::distance_if_inside(const GeoPoint& place) const {
   if (!radius_m) {
     if (latitude_distance_m(place.latitude, center.latitude) > height_m / 2 ||
         distance_m(place, {center.longitude, place.latitude}) > width_m / 2) {
@@ -248,19 +250,19 @@ inline std::optional<double> Area::distance_to(const Place& place) const {
 
 // Returns the score ranges of the cells (at most 9) that cover `area`. The ranges are in Redis's
 // search order, so that unsorted results have the same order as in Redis.
-[[nodiscard]] inline std::vector<ScoreRange> search_cells(const Area& area) {
+[[nodiscard]] inline std::vector<ScoreRange> covering_score_ranges(const SearchArea& area) {
   const BoundingBox bounds = bounding_box_of(area);
   const double radius_m = area.radius_m.value_or(
       std::sqrt(area.width_m / 2 * (area.width_m / 2) + area.height_m / 2 * (area.height_m / 2)));
-  Cell center = cell_of(area.center, precision_for(radius_m, area.center.latitude));
+  Cell center = cell_of(area.center, precision_for_radius(radius_m, area.center.latitude));
   if (center.precision > 1 && !neighborhood_covers(center, bounds)) {
     center = cell_of(area.center, center.precision - 1);
   }
   // Returns whether the search area reaches into the neighboring cell at the given offset.
   const auto is_needed = [&](int east, int north) {
     if (center.precision < 2) return true;
-    const DegreeRange longitudes = center.longitudes();
-    const DegreeRange latitudes = center.latitudes();
+    const DegreeRange longitudes = center.longitude_range();
+    const DegreeRange latitudes = center.latitude_range();
     return !(north < 0 && latitudes.min < bounds.latitudes.min) &&
            !(north > 0 && latitudes.max > bounds.latitudes.max) &&
            !(east < 0 && longitudes.min < bounds.longitudes.min) &&
@@ -279,8 +281,8 @@ inline std::optional<double> Area::distance_to(const Place& place) const {
     const Cell cell = center.neighbor(east, north);
     if (!is_needed(east, north) || cell == previous_cell) continue;
     const int shift = 2 * (kMaxPrecision - cell.precision);
-    found.push_back({static_cast<double>(cell.bits() << shift),
-                     static_cast<double>((cell.bits() + 1) << shift)});
+    found.push_back({static_cast<double>(cell.geohash_bits() << shift),
+                     static_cast<double>((cell.geohash_bits() + 1) << shift)});
     previous_cell = cell;
   }
   return found;

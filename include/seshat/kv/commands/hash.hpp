@@ -30,7 +30,7 @@ enum class ReplyContent : std::uint8_t { kFields, kValues, kBoth };
 
 // Implements HKEYS, HVALS and HGETALL.
 inline Lookup reply_hash_contents(const ReadCall& call, resp::Writer& reply, ReplyContent content) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const auto size = static_cast<std::size_t>(hash != nullptr ? hash->size() : 0);
     content == ReplyContent::kBoth ? reply.map(size) : reply.array(size);
@@ -38,7 +38,7 @@ inline Lookup reply_hash_contents(const ReadCall& call, resp::Writer& reply, Rep
     hash->visit(0, hash->size(), Direction::kForward, [&](const Element& element) {
       if (content != ReplyContent::kValues) reply.bulk(element.key);
       if (content != ReplyContent::kFields) reply.bulk(element.value);
-      return in.has_room();
+      return in.is_within_memory_limit();
     });
   });
 }
@@ -47,10 +47,10 @@ inline Lookup reply_hash_contents(const ReadCall& call, resp::Writer& reply, Rep
 // Returns nullopt after an error reply, or if the call only checks the arguments.
 inline std::optional<std::int64_t> set_fields(WriteCall& call) {
   if (call.args.size() % 2 != 0) {
-    call.reply.error(wrong_arity_text(call.name));
+    call.reply.error(wrong_arity_error(call.name));
     return std::nullopt;
   }
-  if (call.checking()) return std::nullopt;
+  if (call.is_validating()) return std::nullopt;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return std::nullopt;
   std::vector<Element> elements;
@@ -70,7 +70,7 @@ inline std::string field_value_or(Hash& hash, std::string_view field,
 // ---- Reading ------------------------------------------------------------------------------------
 
 inline Lookup hget(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const bool found = hash != nullptr && hash->find(call.args[2]).found;
     found ? reply.bulk(hash->value()) : reply.null();
@@ -78,7 +78,7 @@ inline Lookup hget(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup hstrlen(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const bool found = hash != nullptr && hash->find(call.args[2]).found;
     reply.integer(found ? static_cast<std::int64_t>(hash->value().size()) : 0);
@@ -86,10 +86,10 @@ inline Lookup hstrlen(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup hmget(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     reply.array(call.args.size() - 2);
-    for (std::size_t i = 2; i < call.args.size() && in.has_room(); ++i) {
+    for (std::size_t i = 2; i < call.args.size() && in.is_within_memory_limit(); ++i) {
       const bool found = hash != nullptr && hash->find(call.args[i]).found;
       found ? reply.bulk(hash->value()) : reply.null();
     }
@@ -97,11 +97,11 @@ inline Lookup hmget(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup hrandfield(const ReadCall& call, resp::Writer& reply) {
-  RandomChoice choice;
+  RandomElementsRequest choice;
   if (!choice.parse(call, reply, "withvalues")) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
-    choice.answer(call, reply, in, hash, [&](const Element& element) {
+    choice.reply_with_elements(call, reply, in, hash, [&](const Element& element) {
       reply.bulk(element.key);
       if (choice.with_values) reply.bulk(element.value);
     });
@@ -130,7 +130,7 @@ inline void hmset(WriteCall& call) {
 }
 
 inline void hsetnx(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
   const bool is_new = !hash->find(call.args[2]).found;
@@ -141,8 +141,8 @@ inline void hsetnx(WriteCall& call) {
 }
 
 inline void hincrby(WriteCall& call) {
-  const auto increment = arguments::integer(call.reply, call.args[3]);
-  if (!increment || call.checking()) return;
+  const auto increment = arguments::parse_integer_or_reply(call.reply, call.args[3]);
+  if (!increment || call.is_validating()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
   const auto before = resp::parse_integer(field_value_or(*hash, call.args[2], "0"));
@@ -159,16 +159,17 @@ inline void hincrby(WriteCall& call) {
 inline void hincrbyfloat(WriteCall& call) {
   const std::optional<Decimal> increment = Decimal::parse(call.args[3]);
   if (!increment) return call.reply.error(arguments::kNotAFloat);
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
   const std::string stored = field_value_or(*hash, call.args[2], "0");
-  if (!call.count_work_since(ClusterVersion::k1_1, Decimal::kWorkPerDigit * stored.size())) return;
+  if (!call.count_work_from_version(ClusterVersion::k1_1, Decimal::kWorkPerDigit * stored.size()))
+    return;
   const auto before = Decimal::parse(stored);
   if (!before) return call.reply.error("ERR hash value is not a float");
   const std::optional<Decimal> total = sum(*before, *increment);
   if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");
-  const std::string text = total->text();
+  const std::string text = total->to_string();
   hash->put(call.args[2], text);
   hash.save();
   call.reply.bulk(text);
@@ -177,7 +178,7 @@ inline void hincrbyfloat(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = in_group("hash", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("hash", std::to_array<Command>({
     {.name = "hdel", .write = &erase_elements<ValueType::kHash>, .arity = -3,
      .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of fields", .summary = "Removes fields from a hash",
@@ -188,7 +189,7 @@ inline constexpr auto kTable = in_group("hash", std::to_array<Command>({
     {.name = "hget", .read = &hget, .arity = 3, .flags = kReadOnly | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Gets the value of a field", .arguments = "key field"},
-    {.name = "hgetall", .read = &read_with<reply_hash_contents, ReplyContent::kBoth>, .arity = 2,
+    {.name = "hgetall", .read = &read_with_constants<reply_hash_contents, ReplyContent::kBoth>, .arity = 2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(N) where N is the size of the hash",
      .summary = "Gets all fields of a hash and their values", .arguments = "key"},
@@ -199,11 +200,11 @@ inline constexpr auto kTable = in_group("hash", std::to_array<Command>({
      .keys = {1, 1, 1, "RW access update"}, .since = "2.6.0", .complexity = "O(1)",
      .summary = "Adds to the floating-point number in a field",
      .arguments = "key field increment=double"},
-    {.name = "hkeys", .read = &read_with<reply_hash_contents, ReplyContent::kFields>, .arity = 2,
+    {.name = "hkeys", .read = &read_with_constants<reply_hash_contents, ReplyContent::kFields>, .arity = 2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(N) where N is the size of the hash", .summary = "Lists the fields of a hash",
      .arguments = "key"},
-    {.name = "hlen", .read = &reply_size<ValueType::kHash>, .arity = 2, .flags = kReadOnly | kFast,
+    {.name = "hlen", .read = &reply_collection_size<ValueType::kHash>, .arity = 2, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO"}, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Counts the fields of a hash", .arguments = "key"},
     {.name = "hmget", .read = &hmget, .arity = -3, .flags = kReadOnly | kFast | kReturnsValues,
@@ -218,7 +219,7 @@ inline constexpr auto kTable = in_group("hash", std::to_array<Command>({
      .keys = {1, 1, 1, "RO access"}, .since = "6.2.0",
      .complexity = "O(N) where N is the number of fields returned",
      .summary = "Returns random fields of a hash", .arguments = "key [options: count [WITHVALUES]]",
-     .resp2 = Resp2Form::kFlatPairs},
+     .resp2 = Resp2Conversion::kFlatPairs},
     {.name = "hscan", .read = &hscan, .arity = -3, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
      .summary = "Lists the fields of a hash in several steps",
@@ -234,7 +235,7 @@ inline constexpr auto kTable = in_group("hash", std::to_array<Command>({
     {.name = "hstrlen", .read = &hstrlen, .arity = 3, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO"}, .since = "3.2.0", .complexity = "O(1)",
      .summary = "Returns the length of the value of a field", .arguments = "key field"},
-    {.name = "hvals", .read = &read_with<reply_hash_contents, ReplyContent::kValues>, .arity = 2,
+    {.name = "hvals", .read = &read_with_constants<reply_hash_contents, ReplyContent::kValues>, .arity = 2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(N) where N is the size of the hash", .summary = "Lists the values of a hash",
      .arguments = "key"},

@@ -27,9 +27,9 @@ using key_commands::TimeOrigin;
 using key_commands::TimeUnit;
 
 // Status codes that HEXPIRE, HTTL and related commands return for each field.
-inline constexpr int kNoField = -2;
-inline constexpr int kNoExpiry = -1;
-inline constexpr int kFieldDeleted = 2;
+inline constexpr int kNoSuchFieldCode = -2;
+inline constexpr int kNoExpiryCode = -1;
+inline constexpr int kFieldDeletedCode = 2;
 
 // ---- Arguments ----------------------------------------------------------------------------------
 
@@ -43,7 +43,7 @@ inline Args parse_fields(
     std::string_view count_error = "ERR Number of fields must be a positive integer") {
   if (!equals_ignoring_case(args[0], "fields")) {
     reply.error(kFieldsMissingError);
-  } else if (const auto count = arguments::parse_at_least(reply, args[1], 1, count_error)) {
+  } else if (const auto count = arguments::parse_integer_at_least(reply, args[1], 1, count_error)) {
     if (static_cast<std::size_t>(*count) == args.size() - 2) return args.subspan(2);
     reply.error("ERR The `numfields` parameter must match the number of arguments");
   }
@@ -53,19 +53,19 @@ inline Args parse_fields(
 // Converts a field's expiry argument to milliseconds since 1970. On failure, writes an error reply
 // and returns nullopt.
 inline std::optional<std::uint64_t> parse_field_expiry(const WriteCall& call,
-                                                       const ExpireTime& time) {
+                                                       const ExpireTimeArgument& time) {
   if (resp::parse_integer(time.text).value_or(0) < 0) {
     call.reply.error("ERR invalid expire time, must be >= 0");
-  } else if (const auto expires_at_ms = signed_expire_time(call, time)) {
-    if (static_cast<std::uint64_t>(*expires_at_ms) <= collections::kMaxFieldTimeMs)
+  } else if (const auto expires_at_ms = parse_signed_expiry_ms(call, time)) {
+    if (static_cast<std::uint64_t>(*expires_at_ms) <= collections::kMaxFieldExpiryMs)
       return static_cast<std::uint64_t>(*expires_at_ms);
-    refuse_expire_time(call);
+    reply_invalid_expire_time(call);
   }
   return std::nullopt;
 }
 
 // The options of HGETEX and HSETEX.
-struct FieldOptions {
+struct FieldExpiryOptions {
   Args fields;  // field names; for HSETEX, field-value pairs
   std::optional<std::uint64_t> expires_at_ms;
   bool has_persist_or_keepttl = false;  // PERSIST (HGETEX) or KEEPTTL (HSETEX) was given
@@ -75,21 +75,22 @@ struct FieldOptions {
 
 // Parses the options of HSETEX (if `has_values`) or HGETEX.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<FieldOptions> parse_field_options(const WriteCall& call, bool has_values) {
+inline std::optional<FieldExpiryOptions> parse_field_options(const WriteCall& call,
+                                                             bool has_values) {
   const std::string keyword = has_values ? "KEEPTTL" : "PERSIST";
   const std::size_t args_per_field = has_values ? 2 : 1;
   const auto refuse = [&](std::string_view error) {
     call.reply.error(error);
     return std::nullopt;
   };
-  FieldOptions options;
+  FieldExpiryOptions options;
   for (std::size_t i = 2; i < call.args.size(); ++i) {
     const std::string name = to_upper(call.args[i].substr(0, 128));
     const bool has_next = i + 1 < call.args.size();
-    const auto kind = has_next ? expire_kind_of(name) : std::nullopt;
+    const auto kind = has_next ? parse_expire_option(name) : std::nullopt;
     if (name == "FIELDS" && has_next && options.fields.empty()) {
-      const auto count =
-          arguments::parse_at_least(call.reply, call.args[++i], 1, "ERR invalid number of fields");
+      const auto count = arguments::parse_integer_at_least(call.reply, call.args[++i], 1,
+                                                           "ERR invalid number of fields");
       if (!count) return std::nullopt;
       const std::size_t words = static_cast<std::size_t>(*count) * args_per_field;
       if (words >= call.args.size() - i) return refuse("ERR wrong number of arguments");
@@ -121,18 +122,18 @@ inline std::optional<FieldOptions> parse_field_options(const WriteCall& call, bo
 inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, TimeOrigin from,
                                    TimeUnit unit) {
   const std::uint64_t from_ms = from == TimeOrigin::kNow ? call.times().latest_ms() : 0;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const Args fields = parse_fields(call.args.subspan(2), reply);
     if (!fields.empty()) reply.array(fields.size());
     for (const std::string_view field : fields) {
       if (hash == nullptr || !hash->find(field).found) {
-        reply.integer(kNoField);
-      } else if (const auto expires_at_ms = hash->expiry(field)) {
+        reply.integer(kNoSuchFieldCode);
+      } else if (const auto expires_at_ms = hash->field_expiry_ms(field)) {
         const std::uint64_t ms = *expires_at_ms - std::min(*expires_at_ms - 1, from_ms);
         reply.integer(unit == TimeUnit::kSeconds ? (ms + 999) / 1000 : ms);
       } else {
-        reply.integer(kNoExpiry);
+        reply.integer(kNoExpiryCode);
       }
     }
   });
@@ -142,14 +143,14 @@ inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, Ti
 
 // Sets the expiry time of hash fields to `expires_at_ms`, or makes the fields persistent if `expires_at_ms` is
 // nullopt. A time in the past deletes the fields.
-class ExpiryChange {
+class FieldExpiryUpdate {
  public:
-  ExpiryChange(WriteCall& call, ChangedHash& hash, std::optional<std::uint64_t> expires_at_ms)
-      : keys_(*call.keys), hash_(hash), expires_at_ms_(expires_at_ms) {}
+  FieldExpiryUpdate(WriteCall& call, ChangedHash& hash, std::optional<std::uint64_t> expires_at_ms)
+      : keyspace_(*call.keys), hash_(hash), expires_at_ms_(expires_at_ms) {}
 
   // Returns whether the new expiry time has already passed, so that setting it deletes the fields.
   [[nodiscard]] bool deletes_fields() const {
-    return expires_at_ms_ && *expires_at_ms_ <= keys_.expiry_cutoff_ms();
+    return expires_at_ms_ && *expires_at_ms_ <= keyspace_.expiry_cutoff_ms();
   }
   // Returns the name of the keyspace notification for this change.
   [[nodiscard]] std::string_view event_name() const {
@@ -157,21 +158,21 @@ class ExpiryChange {
   }
   // Changes the expiry time of `field`, which must exist.
   // Returns the field's status code for the reply of HEXPIRE or HPERSIST.
-  int apply(std::string_view field) {
-    if (!expires_at_ms_ && !hash_->expiry(field)) return kNoExpiry;
+  int apply_to_field(std::string_view field) {
+    if (!expires_at_ms_ && !hash_->field_expiry_ms(field)) return kNoExpiryCode;
     has_changed_ = true;
     deletes_fields() ? (void)hash_->erase_all({&field, 1})
-                     : hash_->set_expiry(field, expires_at_ms_);
-    return deletes_fields() ? kFieldDeleted : 1;
+                     : hash_->set_field_expiry(field, expires_at_ms_);
+    return deletes_fields() ? kFieldDeletedCode : 1;
   }
   // Sets the name of the keyspace event, and stores the hash if it has changed.
   void save() {
-    keys_.set_event_names(event_name());
+    keyspace_.set_event_names(event_name());
     if (has_changed_) hash_.save();
   }
 
  private:
-  Keyspace& keys_;
+  Keyspace& keyspace_;
   ChangedHash& hash_;
   const std::optional<std::uint64_t> expires_at_ms_;
   bool has_changed_ = false;
@@ -179,25 +180,27 @@ class ExpiryChange {
 
 // Sets the expiry time of each hash field in `fields`, if `flags` allow it; nullopt removes the
 // expiry time. Replies with one result code per field.
-inline void change_expiries(WriteCall& call, ChangedHash& hash, Args fields,
-                            std::optional<std::uint64_t> expires_at_ms,
-                            const key_commands::ExpireFlags& flags = {}) {
+inline void update_expiries_and_reply(WriteCall& call, ChangedHash& hash, Args fields,
+                                      std::optional<std::uint64_t> expires_at_ms,
+                                      const key_commands::ExpireFlags& flags = {}) {
   if (fields.empty()) return;
-  ExpiryChange change(call, hash, expires_at_ms);
+  FieldExpiryUpdate change(call, hash, expires_at_ms);
   call.reply.array(fields.size());
   for (const std::string_view field : fields) {
     const bool is_allowed =
-        !expires_at_ms ||
-        flags_allow_expiry(flags, hash->expiry(field), static_cast<std::int64_t>(*expires_at_ms));
-    call.reply.integer(!hash->find(field).found ? kNoField : is_allowed ? change.apply(field) : 0);
+        !expires_at_ms || flags_allow_expiry(flags, hash->field_expiry_ms(field),
+                                             static_cast<std::int64_t>(*expires_at_ms));
+    call.reply.integer(!hash->find(field).found ? kNoSuchFieldCode
+                       : is_allowed             ? change.apply_to_field(field)
+                                                : 0);
   }
   change.save();
 }
 
 // Implements HEXPIRE and its variants.
 // As in Redis, WRONGTYPE takes precedence over invalid arguments.
-inline void hexpire(WriteCall& call, ExpireTime::Kind kind) {
-  if (call.checking()) return;
+inline void hexpire(WriteCall& call, ExpireTimeArgument::Kind kind) {
+  if (call.is_validating()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
   const auto expires_at_ms = parse_field_expiry(call, {kind, call.args[2]});
@@ -212,62 +215,65 @@ inline void hexpire(WriteCall& call, ExpireTime::Kind kind) {
   // As in Valkey, XX may be combined with GT or LT.
   if (!flags.nx) flags = {false, take("xx"), take("gt")};
   flags.lt = !flags.nx && !flags.gt && take("lt");
-  change_expiries(
+  update_expiries_and_reply(
       call, hash,
       parse_fields(remaining, call.reply, "ERR Parameter `numFields` should be greater than 0"),
       expires_at_ms, flags);
 }
 
 inline void hpersist(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedHash hash(call, call.args[1]);
   if (!hash.is_refused())
-    change_expiries(call, hash, parse_fields(call.args.subspan(2), call.reply), std::nullopt);
+    update_expiries_and_reply(call, hash, parse_fields(call.args.subspan(2), call.reply),
+                              std::nullopt);
 }
 
 // Implements HGETEX and HGETDEL: replies with the fields' values and changes their expiry times.
 // The reply size is limited, because a short request can name a large field many times.
-inline void get_and_change_expiry(WriteCall& call, const FieldOptions& options) {
-  if (call.checking() || options.fields.empty()) return;
+inline void get_fields_and_set_expiry(WriteCall& call, const FieldExpiryOptions& options) {
+  if (call.is_validating() || options.fields.empty()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
-  ExpiryChange change(call, hash, options.expires_at_ms);
+  FieldExpiryUpdate change(call, hash, options.expires_at_ms);
   const std::size_t begin = call.reply.size();
   call.reply.array(options.fields.size());
   for (const std::string_view field : options.fields) {
     const bool is_found = hash->find(field).found;
     is_found ? call.reply.bulk(hash->value()) : call.reply.null();
     if (call.reply.size() - begin > call.keys->rows().budget().memory_bytes / 2)
-      return call.keys->rows().mark_exceeded();
-    if (is_found && (options.expires_at_ms || options.has_persist_or_keepttl)) change.apply(field);
+      return call.keys->rows().mark_over_budget();
+    if (is_found && (options.expires_at_ms || options.has_persist_or_keepttl))
+      change.apply_to_field(field);
   }
   change.save();
 }
 
 inline void hgetex(WriteCall& call) {
-  if (const auto options = parse_field_options(call, false)) get_and_change_expiry(call, *options);
+  if (const auto options = parse_field_options(call, false))
+    get_fields_and_set_expiry(call, *options);
 }
 
 inline void hgetdel(WriteCall& call) {
-  FieldOptions options;
+  FieldExpiryOptions options;
   options.fields = parse_fields(call.args.subspan(2), call.reply);
   options.expires_at_ms = 0;
-  get_and_change_expiry(call, options);
+  get_fields_and_set_expiry(call, options);
 }
 
 inline void hsetex(WriteCall& call) {
   const auto options = parse_field_options(call, true);
-  if (!options || call.checking()) return;
+  if (!options || call.is_validating()) return;
   ChangedHash hash(call, call.args[1]);
   if (hash.is_refused()) return;
   const Args pairs = options->fields;
   for (std::size_t i = 0; options->fields_must_exist && i < pairs.size(); i += 2) {
     if (hash->find(pairs[i]).found != *options->fields_must_exist) return call.reply.integer(0);
   }
-  ExpiryChange change(call, hash, options->expires_at_ms);
+  FieldExpiryUpdate change(call, hash, options->expires_at_ms);
   for (std::size_t i = 0; i < pairs.size(); i += 2) {
     if (!change.deletes_fields()) hash->put(pairs[i], pairs[i + 1]);
-    if (!options->has_persist_or_keepttl) change.apply(pairs[i]);
+    if (!options->has_persist_or_keepttl) change.apply_to_field(pairs[i]);
   }
   call.keys->set_event_names("hset", options->expires_at_ms ? change.event_name() : "");
   hash.save();
@@ -277,21 +283,21 @@ inline void hsetex(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kExpiryTable = in_group("hash", std::to_array<Command>({
-    {.name = "hexpire", .write = &write_with<hexpire, ExpireTime::Kind::kSeconds>, .arity = -6,
+inline constexpr auto kExpiryTable = with_default_group("hash", std::to_array<Command>({
+    {.name = "hexpire", .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kSeconds>, .arity = -6,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in seconds from now",
      .arguments = "key seconds [condition: NX | XX | GT | LT] (FIELDS fields: numfields field "
          "...)"},
-    {.name = "hexpireat", .write = &write_with<hexpire, ExpireTime::Kind::kAtSeconds>,
+    {.name = "hexpireat", .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kAtSeconds>,
      .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
      .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in seconds since 1970",
      .arguments = "key unix-time-seconds [condition: NX | XX | GT | LT] (FIELDS fields: "
          "numfields field ...)"},
-    {.name = "hexpiretime", .read = &read_with<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>,
+    {.name = "hexpiretime", .read = &read_with_constants<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns when fields expire, in seconds since 1970",
@@ -312,26 +318,26 @@ inline constexpr auto kExpiryTable = in_group("hash", std::to_array<Command>({
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Removes the time to live of fields",
      .arguments = "key (FIELDS fields: numfields field ...)"},
-    {.name = "hpexpire", .write = &write_with<hexpire, ExpireTime::Kind::kMilliseconds>,
+    {.name = "hpexpire", .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kMilliseconds>,
      .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
      .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in milliseconds from now",
      .arguments = "key milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: numfields "
          "field ...)"},
-    {.name = "hpexpireat", .write = &write_with<hexpire, ExpireTime::Kind::kAtMilliseconds>,
+    {.name = "hpexpireat", .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kAtMilliseconds>,
      .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
      .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in milliseconds since 1970",
      .arguments = "key unix-time-milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: "
          "numfields field ...)"},
-    {.name = "hpexpiretime", .read = &read_with<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>,
+    {.name = "hpexpiretime", .read = &read_with_constants<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns when fields expire, in milliseconds since 1970",
      .arguments = "key (FIELDS fields: numfields field ...)"},
-    {.name = "hpttl", .read = &read_with<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kMilliseconds>,
+    {.name = "hpttl", .read = &read_with_constants<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kMilliseconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns the time to live of fields in milliseconds",
@@ -343,7 +349,7 @@ inline constexpr auto kExpiryTable = in_group("hash", std::to_array<Command>({
      .arguments = "key [condition: FNX | FXX] [expiration: EX seconds | PX milliseconds | EXAT "
          "unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] (FIELDS fields: "
          "numfields (data: field value) ...)"},
-    {.name = "httl", .read = &read_with<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kSeconds>, .arity = -5,
+    {.name = "httl", .read = &read_with_constants<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kSeconds>, .arity = -5,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns the time to live of fields in seconds",

@@ -61,20 +61,20 @@ namespace seshat {
 // A HyperLogLog in Redis' string format, with sparse or dense encoding.
 class HyperLogLog {
  public:
-  static constexpr std::size_t kRegisters = 16'384;
-  using Registers = std::array<std::uint8_t, kRegisters>;
+  static constexpr std::size_t kRegisterCount = 16'384;
+  using Registers = std::array<std::uint8_t, kRegisterCount>;
   // Returns whether `bytes` has the header of a HyperLogLog and a plausible length.
   // The register data after the header is not validated.
   [[nodiscard]] static bool has_valid_header(std::string_view bytes) {
     if (bytes.size() < kHeaderBytes || !bytes.starts_with("HYLL")) return false;
     const char encoding = bytes[kEncodingOffset];
-    return encoding == 1 || (encoding == 0 && bytes.size() == kDenseBytes);
+    return encoding == 1 || (encoding == 0 && bytes.size() == kDenseEncodingBytes);
   }
 
   // Creates an empty HyperLogLog.
   HyperLogLog() : bytes_("HYLL\x01") {
     bytes_.resize(kHeaderBytes, '\0');
-    append_run(0, kRegisters, bytes_);
+    append_run(0, kRegisterCount, bytes_);
   }
   // Copies an encoded HyperLogLog. has_valid_header(bytes) must be true.
   explicit HyperLogLog(std::string_view bytes) : bytes_(bytes) {}
@@ -91,7 +91,7 @@ class HyperLogLog {
   [[nodiscard]] bool merge_registers(const Registers& registers, bool dense) {
     if (dense && !make_dense()) return false;
     RunCursor start;
-    for (std::size_t i = 0; i < kRegisters; ++i) {
+    for (std::size_t i = 0; i < kRegisterCount; ++i) {
       if (registers[i] != 0 && raise_register(i, registers[i], start) == UpdateResult::kDamaged)
         return false;
     }
@@ -111,26 +111,28 @@ class HyperLogLog {
   static constexpr std::size_t kCachedCountOffset = 8;
   static constexpr std::size_t kHeaderBytes = 16;
   static constexpr int kRegisterBits = 6;
-  static constexpr std::size_t kDenseBytes = kHeaderBytes + kRegisters * kRegisterBits / 8;
+  static constexpr std::size_t kDenseEncodingBytes =
+      kHeaderBytes + kRegisterCount * kRegisterBits / 8;
   static constexpr std::size_t kMaxSparseBytes = 3000;
   static constexpr std::uint8_t kMaxSparseValue = 32;
   // Maximum length of a run of nonzero registers in the sparse encoding.
   static constexpr std::size_t kMaxValueRunLength = 4;
 
   // A run in the sparse encoding: consecutive registers that have the same value.
-  struct Run {
+  struct SparseRun {
     std::uint8_t value = 0;
     std::size_t length = 0;  // number of registers
     std::size_t encoded_bytes = 1;
   };
   // Decodes the sparse run at byte offset `offset`. Returns nullopt if a two-byte run is truncated.
-  [[nodiscard]] static std::optional<Run> run_at(std::string_view bytes, std::size_t offset) {
+  [[nodiscard]] static std::optional<SparseRun> decode_run_at(std::string_view bytes,
+                                                              std::size_t offset) {
     const unsigned first = static_cast<unsigned char>(bytes[offset]);
     if (first >= 0x80)
-      return Run{static_cast<std::uint8_t>((first >> 2 & 31U) + 1), (first & 3U) + 1};
-    if (first < 0x40) return Run{0, first + 1};
+      return SparseRun{static_cast<std::uint8_t>((first >> 2 & 31U) + 1), (first & 3U) + 1};
+    if (first < 0x40) return SparseRun{0, first + 1};
     if (offset + 1 == bytes.size()) return std::nullopt;
-    return Run{0, (first & 63U) * 256 + static_cast<unsigned char>(bytes[offset + 1]) + 1, 2};
+    return SparseRun{0, (first & 63U) * 256 + static_cast<unsigned char>(bytes[offset + 1]) + 1, 2};
   }
   static void append_run(std::uint8_t value, std::size_t length, std::string& out);
 
@@ -174,16 +176,16 @@ class HyperLogLogView {
   // Calls visit(value, length) for each run of equal registers in the sparse encoding.
   // Returns false if the encoding is damaged.
   template <class Visit>
-  [[nodiscard]] bool visit_runs(Visit visit) const {
+  [[nodiscard]] bool for_each_sparse_run(Visit visit) const {
     std::size_t registers = 0;
     for (std::size_t at = HyperLogLog::kHeaderBytes; at < bytes_.size();) {
-      const auto run = HyperLogLog::run_at(bytes_, at);
-      if (!run || run->length > HyperLogLog::kRegisters - registers) return false;
+      const auto run = HyperLogLog::decode_run_at(bytes_, at);
+      if (!run || run->length > HyperLogLog::kRegisterCount - registers) return false;
       visit(run->value, run->length);
       registers += run->length;
       at += run->encoded_bytes;
     }
-    return registers == HyperLogLog::kRegisters;
+    return registers == HyperLogLog::kRegisterCount;
   }
 
  private:
@@ -221,11 +223,11 @@ inline RegisterUpdate register_update_for(std::string_view element) {
   constexpr int kIndexBits = 14;
   const std::uint64_t hash = murmur_hash64a(element);
   const std::uint64_t remaining_bits = hash >> kIndexBits | std::uint64_t{1} << (64 - kIndexBits);
-  return {static_cast<std::size_t>(hash % HyperLogLog::kRegisters),
+  return {static_cast<std::size_t>(hash % HyperLogLog::kRegisterCount),
           static_cast<std::uint8_t>(std::countr_zero(remaining_bits) + 1)};
 }
 
-inline std::uint8_t dense_register(std::string_view registers, std::size_t index) {
+inline std::uint8_t read_dense_register(std::string_view registers, std::size_t index) {
   const std::size_t bit = index * 6;
   const std::size_t at = bit / 8;
   unsigned two_bytes = static_cast<unsigned char>(registers[at]);
@@ -233,9 +235,9 @@ inline std::uint8_t dense_register(std::string_view registers, std::size_t index
   return static_cast<std::uint8_t>(two_bytes >> bit % 8 & 63U);
 }
 
-// sigma() and tau() compute the correction terms of Ertl's estimator (arXiv:1702.01284).
+// sigma_correction() and tau_correction() compute the correction terms of Ertl's estimator (arXiv:1702.01284).
 // Each sums a series until the result no longer changes.
-inline double sigma(double x) {
+inline double sigma_correction(double x) {
   if (x == 1) return std::numeric_limits<double>::infinity();
   double sum = x;
   double previous_sum = 0;
@@ -250,7 +252,7 @@ inline double sigma(double x) {
 }
 
 // Computes the correction term of Ertl's estimator for registers that have the maximum value.
-inline double tau(double x) {
+inline double tau_correction(double x) {
   if (x == 0 || x == 1) return 0;
   double sum = 1 - x;
   double previous_sum = 0;
@@ -270,16 +272,16 @@ inline double tau(double x) {
 [[nodiscard]] inline std::uint64_t estimated_count(const HyperLogLog::Registers& registers) {
   constexpr int kMaxRegisterValue = 51;               // a run of 50 zero bits in the hash, plus 1
   constexpr double kAlpha = 0.721347520444481703680;  // the estimator's constant: 1 / (2 ln 2)
-  constexpr auto kRegisterCount = static_cast<double>(HyperLogLog::kRegisters);
+  constexpr auto kRegisterCount = static_cast<double>(HyperLogLog::kRegisterCount);
   std::array<int, 64> histogram{};
   for (const std::uint8_t value : registers) ++histogram[value & 63U];
   double sum =
-      kRegisterCount *
-      hyperloglog_detail::tau((kRegisterCount - histogram[kMaxRegisterValue]) / kRegisterCount);
+      kRegisterCount * hyperloglog_detail::tau_correction(
+                           (kRegisterCount - histogram[kMaxRegisterValue]) / kRegisterCount);
   for (int value = kMaxRegisterValue - 1; value >= 1; --value) {
     sum = (sum + histogram[static_cast<std::size_t>(value)]) / 2;
   }
-  sum += kRegisterCount * hyperloglog_detail::sigma(histogram[0] / kRegisterCount);
+  sum += kRegisterCount * hyperloglog_detail::sigma_correction(histogram[0] / kRegisterCount);
   const double count = std::round(kAlpha * kRegisterCount * kRegisterCount / sum);
   // An estimate of 2^63 or more can come only from damaged registers, and is reported as 0.
   constexpr double kTwoToThe63 = 9223372036854775808.0;
@@ -291,7 +293,7 @@ inline double tau(double x) {
 inline bool HyperLogLogView::merge_into(Registers& maxima) const {
   std::size_t index = 0;
   if (is_sparse()) {
-    return visit_runs([&](std::uint8_t value, std::size_t length) {
+    return for_each_sparse_run([&](std::uint8_t value, std::size_t length) {
       const std::size_t end = index + length;
       for (; value != 0 && index < end; ++index) maxima[index] = std::max(maxima[index], value);
       index = end;
@@ -327,8 +329,8 @@ inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std:
 // the sparse encoding.
 inline HyperLogLog::UpdateResult HyperLogLog::add_all(std::span<const std::string_view> elements) {
   // The minimum number of elements for which decoding a copy of the registers pays off.
-  constexpr std::size_t kMinElementsForCopy = 100;
-  const bool has_copy = elements.size() >= kMinElementsForCopy;
+  constexpr std::size_t kMinElementsToDecode = 100;
+  const bool has_copy = elements.size() >= kMinElementsToDecode;
   const auto registers = has_copy ? std::make_unique<Registers>() : nullptr;
   if (has_copy && !HyperLogLogView(bytes_).merge_into(*registers)) return UpdateResult::kDamaged;
   UpdateResult overall_change = UpdateResult::kNone;
@@ -350,9 +352,9 @@ inline bool HyperLogLog::make_dense() {
   Registers registers{};
   if (!HyperLogLogView(bytes_).merge_into(registers)) return false;
   bytes_.resize(kHeaderBytes);
-  bytes_.resize(kDenseBytes, '\0');
+  bytes_.resize(kDenseEncodingBytes, '\0');
   bytes_[kEncodingOffset] = 0;
-  for (std::size_t i = 0; i < kRegisters; ++i) {
+  for (std::size_t i = 0; i < kRegisterCount; ++i) {
     if (registers[i] != 0) (void)raise_dense_register(i, registers[i]);
   }
   return true;
@@ -361,7 +363,8 @@ inline bool HyperLogLog::make_dense() {
 inline HyperLogLog::UpdateResult HyperLogLog::raise_dense_register(std::size_t index,
                                                                    std::uint8_t value) {
   const std::string_view registers = std::string_view(bytes_).substr(kHeaderBytes);
-  if (hyperloglog_detail::dense_register(registers, index) >= value) return UpdateResult::kNone;
+  if (hyperloglog_detail::read_dense_register(registers, index) >= value)
+    return UpdateResult::kNone;
   const std::size_t bit = index * kRegisterBits;
   const std::size_t at = kHeaderBytes + bit / 8;
   const unsigned mask = 63U << bit % 8;
@@ -381,9 +384,9 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse_register(std::size_t 
                                                                     std::uint8_t value,
                                                                     RunCursor& start) {
   RunCursor cursor = start;  // advances to the run that contains register `index`
-  std::optional<Run> run;
+  std::optional<SparseRun> run;
   for (;;) {
-    run = cursor.offset < bytes_.size() ? run_at(bytes_, cursor.offset) : std::nullopt;
+    run = cursor.offset < bytes_.size() ? decode_run_at(bytes_, cursor.offset) : std::nullopt;
     if (!run) return UpdateResult::kDamaged;
     if (index < cursor.first_register + run->length) break;
     start = cursor;
@@ -412,10 +415,10 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse_register(std::size_t 
 inline void HyperLogLog::join_runs(std::size_t at) {
   constexpr int kMaxRunsToCheck = 5;
   for (int i = 0; i < kMaxRunsToCheck && at < bytes_.size(); ++i) {
-    const auto run = run_at(bytes_, at);
+    const auto run = decode_run_at(bytes_, at);
     if (!run) return;
     const std::size_t next_at = at + run->encoded_bytes;
-    const auto next = next_at < bytes_.size() ? run_at(bytes_, next_at) : std::nullopt;
+    const auto next = next_at < bytes_.size() ? decode_run_at(bytes_, next_at) : std::nullopt;
     const bool are_equal = run->value != 0 && next && next->value == run->value &&
                            run->length + next->length <= kMaxValueRunLength;
     if (!are_equal) {
@@ -433,11 +436,11 @@ inline void HyperLogLog::join_runs(std::size_t at) {
 namespace seshat::hyperloglog_commands {
 
 // The error reply for a HyperLogLog whose encoding is corrupt.
-inline constexpr std::string_view kDamaged = "INVALIDOBJ Corrupted HLL object detected";
+inline constexpr std::string_view kCorruptHllError = "INVALIDOBJ Corrupted HLL object detected";
 
 // Writes a WRONGTYPE error and returns true if `value` is not a HyperLogLog.
 inline bool reject_if_not_hll(const StoredValue& value, resp::Writer& reply) {
-  if (arguments::refuses(&value, reply)) return true;
+  if (arguments::reply_if_not_string(&value, reply)) return true;
   if (HyperLogLog::has_valid_header(value.data)) return false;
   reply.error("WRONGTYPE Key is not a valid HyperLogLog string value.");
   return true;
@@ -450,10 +453,10 @@ inline void store_hll(const WriteCall& call, std::string_view key, const HyperLo
 
 // Replies to PFDEBUG DECODE with the sparse runs as text, such as "Z:10000 v:3,1 z:20". If the
 // value is damaged, the text ends before the damage.
-inline void reply_runs(resp::Writer& reply, HyperLogLogView counter) {
+inline void reply_sparse_runs(resp::Writer& reply, HyperLogLogView counter) {
   constexpr std::size_t kMaxShortZeroRun = 64;
   std::string text;
-  (void)counter.visit_runs([&](std::uint8_t value, std::size_t length) {
+  (void)counter.for_each_sparse_run([&](std::uint8_t value, std::size_t length) {
     if (!text.empty()) text += ' ';
     const std::string count = std::to_string(length);
     text += value > 0                    ? "v:" + std::to_string(value) + "," + count
@@ -465,17 +468,17 @@ inline void reply_runs(resp::Writer& reply, HyperLogLogView counter) {
 
 // Implements PFCOUNT. The registers of several keys are merged first, so no element counts twice.
 inline Lookup pfcount(const ReadCall& call, resp::Writer& reply) {
-  const std::vector<std::string_view> keys = arguments::distinct(call.args.subspan(1));
+  const std::vector<std::string_view> keys = arguments::distinct_keys(call.args.subspan(1));
   const std::size_t begin = reply.size();
   const auto registers = std::make_unique<HyperLogLog::Registers>();
   std::optional<std::uint64_t> count;
-  const Lookup lookup = get_strings(call, keys, [&](const StoredValue* value) {
+  const Lookup lookup = visit_string_values(call, keys, [&](const StoredValue* value) {
     if (value == nullptr) return true;
     if (reject_if_not_hll(*value, reply)) return false;
     const HyperLogLogView counter(value->data);
     if (call.args.size() == 2) count = counter.cached_count();
     const bool is_intact = count || counter.merge_into(*registers);
-    if (!is_intact) reply.error(kDamaged);
+    if (!is_intact) reply.error(kCorruptHllError);
     return is_intact;
   });
   if (lookup != Lookup::kFound) {
@@ -487,7 +490,7 @@ inline Lookup pfcount(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline void pfadd(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const StoredValue* value = call.keys->get_string(call.args[1]);
   if (value != nullptr && reject_if_not_hll(*value, call.reply)) return;
   HyperLogLog counter = value != nullptr ? HyperLogLog(value->data) : HyperLogLog();
@@ -495,34 +498,34 @@ inline void pfadd(WriteCall& call) {
   bool is_changed = value == nullptr;
   if (is_changed) counter.invalidate_cached_count();
   const HyperLogLog::UpdateResult change = counter.add_all(call.args.subspan(2));
-  if (change == HyperLogLog::UpdateResult::kDamaged) return call.reply.error(kDamaged);
+  if (change == HyperLogLog::UpdateResult::kDamaged) return call.reply.error(kCorruptHllError);
   is_changed = is_changed || change == HyperLogLog::UpdateResult::kChanged;
-  if (!arguments::fits(call, counter.bytes().size())) return;
+  if (!arguments::check_value_size(call, counter.bytes().size())) return;
   if (is_changed) store_hll(call, call.args[1], counter, expires_at_ms);
   call.reply.integer(is_changed ? 1 : 0);
 }
 
 // Implements PFMERGE. The destination is also a source. It becomes dense if any source is dense.
 inline void pfmerge(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const auto registers = std::make_unique<HyperLogLog::Registers>();
   bool is_dense = false;
   HyperLogLog merged;
   std::optional<std::uint64_t> expires_at_ms;
-  for (const std::string_view key : arguments::distinct(call.args.subspan(1))) {
+  for (const std::string_view key : arguments::distinct_keys(call.args.subspan(1))) {
     const StoredValue* value = call.keys->get_string(key);
     if (value == nullptr) continue;
     if (reject_if_not_hll(*value, call.reply)) return;
-    if (!call.keys->rows().count_work(kLookupCostBytes + value->data.size())) return;
+    if (!call.keys->rows().count_work(kWorkPerLookup + value->data.size())) return;
     const HyperLogLogView counter(value->data);
     is_dense = is_dense || !counter.is_sparse();
-    if (!counter.merge_into(*registers)) return call.reply.error(kDamaged);
+    if (!counter.merge_into(*registers)) return call.reply.error(kCorruptHllError);
     if (key != call.args[1]) continue;
     merged = HyperLogLog(value->data);
     expires_at_ms = value->expires_at_ms;
   }
-  if (!merged.merge_registers(*registers, is_dense)) return call.reply.error(kDamaged);
-  if (!arguments::fits(call, merged.bytes().size())) return;
+  if (!merged.merge_registers(*registers, is_dense)) return call.reply.error(kCorruptHllError);
+  if (!arguments::check_value_size(call, merged.bytes().size())) return;
   store_hll(call, call.args[1], merged, expires_at_ms);
   call.reply.simple_string("OK");
 }
@@ -530,7 +533,7 @@ inline void pfmerge(WriteCall& call) {
 // Implements `PFDEBUG GETREG | DECODE | ENCODING | TODENSE key`.
 // As in Redis, GETREG makes the value dense.
 inline void pfdebug(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const std::string_view name = call.args[1];
   const StoredValue* value = call.keys->get_string(call.args[2]);
   if (value == nullptr) return call.reply.error("ERR The specified key does not exist");
@@ -542,15 +545,15 @@ inline void pfdebug(WriteCall& call) {
   }
   if (equals_ignoring_case(name, "decode")) {
     if (!is_sparse) return call.reply.error("ERR HLL encoding is not sparse");
-    return reply_runs(call.reply, HyperLogLogView(value->data));
+    return reply_sparse_runs(call.reply, HyperLogLogView(value->data));
   }
   if (!wants_registers && !equals_ignoring_case(name, "todense")) {
     return call.reply.error("ERR Unknown PFDEBUG subcommand '" + std::string(name) + "'");
   }
   HyperLogLog counter(value->data);
   const auto expires_at_ms = value->expires_at_ms;
-  if (!counter.make_dense()) return call.reply.error(kDamaged);
-  if (!arguments::fits(call, counter.bytes().size())) return;
+  if (!counter.make_dense()) return call.reply.error(kCorruptHllError);
+  if (!arguments::check_value_size(call, counter.bytes().size())) return;
   if (is_sparse) store_hll(call, call.args[2], counter, expires_at_ms);
   if (!wants_registers) return call.reply.integer(is_sparse ? 1 : 0);
   HyperLogLog::Registers registers{};
@@ -562,7 +565,7 @@ inline void pfdebug(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = in_group("hyperloglog", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("hyperloglog", std::to_array<Command>({
     {.name = "pfadd", .write = &pfadd, .arity = -2, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "2.8.9", .complexity = "O(1) for each element",
      .summary = "Adds elements to a HyperLogLog, which estimates how many different ones there are",

@@ -29,41 +29,41 @@ namespace seshat::import_commands {
 
 // Implements `SESHAT.IMPORT MARK slot`. Replies with the shard's progress mark, a string that
 // records how far the import has come. The reply is empty if no import is in progress.
-inline Lookup reply_progress_mark(const ReadCall& call, resp::Writer& reply) {
-  const Lookup lookup = call.map.get(kImportKey, call.scratch.record);
-  if (lookup == Lookup::kFound) reply.bulk(call.scratch.record);
+inline Lookup reply_import_progress(const ReadCall& call, resp::Writer& reply) {
+  const Lookup lookup = call.map.get(kImportProgressRowKey, call.scratch.encoded_row);
+  if (lookup == Lookup::kFound) reply.bulk(call.scratch.encoded_row);
   if (lookup == Lookup::kAbsent) reply.bulk("");
-  return call.answered(lookup);
+  return call.to_read_result(lookup);
 }
 
-// Runs the commands of a batch, or only validates them if `call.checking()`.
+// Runs the commands of a batch, or only validates them if `call.is_validating()`.
 // Returns the error of the first command that fails, or "" if none fails.
 inline std::string run_batch_commands(WriteCall& call, std::optional<std::uint32_t> only_database) {
   std::string reply;
   for (ArgumentReader in(call.args.subspan(only_database ? 6 : 5)); !in.at_end(); reply.clear()) {
-    const std::uint32_t database = in.database();
-    const Args args = in.take(in.number());
+    const std::uint32_t database = in.take_database_index();
+    const Args args = in.take_arguments(in.take_number());
     const Command* command = in.failed() ? nullptr : kv::find(args);
     // A command that is newer than the cluster's version counts as unknown, as it does on nodes
     // that run an older release.
-    if (command != nullptr && !call.checking() &&
+    if (command != nullptr && !call.is_validating() &&
         command->first_version > call.keys->cluster_version())
       command = nullptr;
     const bool is_plain_write =
-        command != nullptr && command->has(kWrite) && !command->has(kScripting);
-    if (!is_plain_write || !arity_fits(*command, args.size()))
+        command != nullptr && command->has_flag(kWrite) && !command->has_flag(kScripting);
+    if (!is_plain_write || !has_valid_arity(*command, args.size()))
       return "a batch may contain only writes";
     if (only_database && database != *only_database)
       return "a batch may change only its own database";
-    if (call.checking()) continue;
+    if (call.is_validating()) continue;
     call.keys->select(database);
     (void)kv::apply_command({*call.keys, args, call.max_value_size_bytes, reply});
-    if (call.keys->is_too_large() || call.keys->failed()) break;
+    if (call.keys->is_row_budget_exceeded() || call.keys->failed()) break;
     // Limit the size of a batch. A batch is one log entry, and one entry can allocate only 65,536
-    // collection ids (see Keyspace::new_collection()).
-    constexpr std::uint64_t kMaxCostBytes = 512 << 20;
-    if (call.keys->cost_bytes() > kMaxCostBytes + call.max_value_size_bytes / 2)
-      call.keys->rows().mark_exceeded();
+    // collection ids (see Keyspace::new_collection_id()).
+    constexpr std::uint64_t kMaxBatchCostBytes = 512 << 20;
+    if (call.keys->charged_memory_bytes() > kMaxBatchCostBytes + call.max_value_size_bytes / 2)
+      call.keys->rows().mark_over_budget();
     if (!reply.starts_with('-')) continue;
     return to_upper(command->name) + " " +
            std::string(args.size() > 1 ? args[1].substr(0, 60) : "") + ": " +
@@ -79,7 +79,7 @@ inline std::string run_batch_commands(WriteCall& call, std::optional<std::uint32
 // An empty next-mark ends the import. If a command fails, the later ones do not run, and the mark
 // gets the prefix "failed ", so that no import resumes from it.
 inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only_database) {
-  if (call.checking()) {
+  if (call.is_validating()) {
     if (const std::string problem = run_batch_commands(call, only_database); !problem.empty())
       call.reply.error("ERR " + problem);
     return;
@@ -88,11 +88,11 @@ inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only_datab
     return call.reply.error("OTHERIMPORT an import into database " + std::to_string(*other) +
                             " is not finished yet");
   }
-  if (only_database && !call.keys->imported_database() && call.keys->is_read_only())
+  if (only_database && !call.keys->imported_database() && call.keys->is_locked_by_import())
     return call.reply.error("OTHERIMPORT an import of all databases is not finished yet");
   std::string stored_mark;
-  const Lookup lookup = call.keys->rows().get(kImportKey, stored_mark);
-  if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return call.keys->fail();
+  const Lookup lookup = call.keys->rows().get(kImportProgressRowKey, stored_mark);
+  if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return call.keys->mark_read_failed();
   if (lookup == Lookup::kAbsent) stored_mark.clear();
   std::string next_mark(call.args[4]);
   if (stored_mark == next_mark) return call.reply.simple_string("OK");
@@ -100,8 +100,8 @@ inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only_datab
   call.keys->begin_import_batch(next_mark.empty(), only_database);
   const std::string problem = run_batch_commands(call, only_database);
   if (!problem.empty() && !next_mark.empty()) next_mark.insert(0, "failed ");
-  next_mark.empty() ? call.keys->rows().erase(kImportKey)
-                    : call.keys->rows().put(kImportKey, next_mark);
+  next_mark.empty() ? call.keys->rows().erase(kImportProgressRowKey)
+                    : call.keys->rows().put(kImportProgressRowKey, next_mark);
   problem.empty() ? call.reply.simple_string("OK")
                   : call.reply.error("ERR a write has failed: " + problem);
 }
@@ -113,7 +113,7 @@ inline void apply_to_all_databases(WriteCall& call) { apply_batch(call, std::nul
 // arguments are those of APPLY, with the database number inserted after `next-mark`.
 inline void apply_to_database(WriteCall& call) {
   ArgumentReader in(call.args.subspan(5));
-  const std::uint32_t database = in.database();
+  const std::uint32_t database = in.take_database_index();
   if (in.failed()) return call.reply.error("ERR DB index is out of range");
   apply_batch(call, database);
 }
@@ -125,28 +125,28 @@ inline void apply_to_database(WriteCall& call) {
 inline constexpr std::uint32_t kImportFlags = kAdmin | kNoScript | kNoMulti;
 
 // clang-format off
-inline constexpr auto kImportCommands = in_group("server", std::to_array<Command>({
+inline constexpr auto kImportSubcommands = with_default_group("server", std::to_array<Command>({
     {.name = "seshat.import|apply", .write = &apply_to_all_databases, .arity = -5,
      .flags = kImportFlags | kDenyOom | kChecksSizes, .since = "1.0.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies a batch of `seshat import --follow` once",
      .arguments = "slot expected-mark next-mark [(command: db count word ...) ...]",
-     .reach = Reach::kSlot},
+     .access_scope = AccessScope::kSlot},
     {.name = "seshat.import|applydb", .write = &apply_to_database, .arity = -6,
      .flags = kImportFlags | kDenyOom | kChecksSizes, .since = "1.1.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies such a batch to one database, while clients use the others",
      .arguments = "slot expected-mark next-mark database [(command: db count word ...) ...]",
-     .reach = Reach::kSlot, .first_version = ClusterVersion::k1_1},
-    {.name = "seshat.import|mark", .read = &reply_progress_mark, .arity = 3, .flags = kImportFlags, .since = "1.0.0",
+     .access_scope = AccessScope::kSlot, .first_version = ClusterVersion::k1_1},
+    {.name = "seshat.import|mark", .read = &reply_import_progress, .arity = 3, .flags = kImportFlags, .since = "1.0.0",
      .complexity = "O(1)",
      .summary = "Returns how far `seshat import --follow` has come in a shard",
-     .arguments = "slot", .reach = Reach::kSlot},
+     .arguments = "slot", .access_scope = AccessScope::kSlot},
 }));
-inline constexpr auto kTable = in_group("server", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("server", std::to_array<Command>({
     {.name = "seshat.import", .arity = -2, .since = "1.0.0",
      .complexity = "Depends on subcommand.",
-     .summary = "A container for commands that import keys", .subcommands = kImportCommands},
+     .summary = "A container for commands that import keys", .subcommands = kImportSubcommands},
 }));
 // clang-format on
 

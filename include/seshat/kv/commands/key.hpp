@@ -39,7 +39,7 @@ inline Lookup reply_expiry(const ReadCall& call, resp::Writer& reply, TimeOrigin
   StoredValue value;
   const Lookup lookup = call.get(call.args[1], value);
   if (lookup == Lookup::kAbsent) reply.integer(-2);
-  if (lookup != Lookup::kFound) return call.answered(lookup);
+  if (lookup != Lookup::kFound) return call.to_read_result(lookup);
   if (!value.expires_at_ms) {
     reply.integer(-1);
   } else {
@@ -98,11 +98,11 @@ inline bool flags_allow_expiry(const ExpireFlags& flags,
 }
 
 // Implements EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT.
-inline void set_time_to_live(WriteCall& call, ExpireTime::Kind kind) {
+inline void set_time_to_live(WriteCall& call, ExpireTimeArgument::Kind kind) {
   ExpireFlags flags;
   if (!parse_expire_flags(call, flags)) return;
-  const auto at_ms = signed_expire_time(call, ExpireTime{kind, call.args[2]});
-  if (!at_ms || call.checking()) return;
+  const auto at_ms = parse_signed_expiry_ms(call, ExpireTimeArgument{kind, call.args[2]});
+  if (!at_ms || call.is_validating()) return;
   const StoredValue* value = call.keys->get(call.args[1]);
   if (value == nullptr || !flags_allow_expiry(flags, value->expires_at_ms, *at_ms)) {
     return call.reply.integer(0);
@@ -125,22 +125,22 @@ inline bool copy_value(Keyspace& keys, std::string_view from, std::string_view t
   std::string data(value->data);
   const std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
   if (target) keys.select(*target);
-  auto header = type != ValueType::kString ? collections::read_header(data) : std::nullopt;
+  auto header = type != ValueType::kString ? collections::decode_tree_header(data) : std::nullopt;
   if (type == ValueType::kPagedString) {
     collections::String text(keys.rows(), data, true);
-    data = text.copy_to(keys.rows(), keys.new_collection(to));
-    if (text.problem() != Lookup::kFound) keys.fail();
+    data = text.copy_to(keys.rows(), keys.new_collection_id(to));
+    if (text.read_status() != Lookup::kFound) keys.mark_read_failed();
   } else if (header) {
-    if (copy_pages(keys.rows(), *header, keys.new_collection(to)) != Lookup::kFound) {
-      keys.fail();
+    if (copy_pages(keys.rows(), *header, keys.new_collection_id(to)) != Lookup::kFound) {
+      keys.mark_read_failed();
       return true;
     }
-    data = write_header(*header, collections::order_of(type));
+    data = encode_tree_header(*header, collections::element_order_of(type));
   }
-  const auto new_id = [&] { return keys.new_collection(to); };
+  const auto new_id = [&] { return keys.new_collection_id(to); };
   if (type == ValueType::kHash &&
       collections::copy_expiry_pages(keys.rows(), data, new_id) != Lookup::kFound)
-    keys.fail();
+    keys.mark_read_failed();
   keys.put(to, data, expires_at_ms, type);
   return true;
 }
@@ -151,7 +151,7 @@ inline constexpr std::string_view kSameObjectError =
     "ERR source and destination objects are the same";
 
 inline bool database_exists(const WriteCall& call, std::int64_t database) {
-  return database >= 0 && database < std::int64_t{call.databases};
+  return database >= 0 && database < std::int64_t{call.database_count};
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
@@ -169,9 +169,9 @@ inline Lookup exists(const ReadCall& call, resp::Writer& reply) {
 inline Lookup type(const ReadCall& call, resp::Writer& reply) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[1], value);
-  if (lookup == Lookup::kFound) reply.simple_string(name_of(value.type));
+  if (lookup == Lookup::kFound) reply.simple_string(value_type_name(value.type));
   if (lookup == Lookup::kAbsent) reply.simple_string("none");
-  return call.answered(lookup);
+  return call.to_read_result(lookup);
 }
 
 // Implements DBSIZE. As in Redis, expired keys count until they are removed.
@@ -181,7 +181,7 @@ inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
     count = *call.key_count;
   } else {
     MachineState state;
-    const Lookup lookup = read_data_state(call.map, call.scratch.record, state);
+    const Lookup lookup = read_machine_state(call.map, call.scratch.encoded_row, state);
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
     count = database_state_of(state, call.database).key_count;
   }
@@ -192,9 +192,9 @@ inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
 // Returns the reason why a large collection could not be read. If the key changed during the read,
 // the collection's storage pages may only appear damaged. In that case the function returns
 // kNotInMemory, which makes the caller retry the command.
-inline Lookup read_failure_of(const Collection& collection, const ReadCall& call,
-                              std::string_view key, Index mod_index) {
-  if (collection.problem() != Lookup::kFailed) return collection.problem();
+inline Lookup classify_read_failure(const Collection& collection, const ReadCall& call,
+                                    std::string_view key, Index mod_index) {
+  if (collection.read_status() != Lookup::kFailed) return collection.read_status();
   StoredValue current_value;
   const bool is_same =
       call.get(key, current_value) == Lookup::kFound && current_value.mod_index == mod_index;
@@ -207,37 +207,37 @@ inline Lookup object_encoding(const ReadCall& call, resp::Writer& reply) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[2], value);
   if (lookup == Lookup::kAbsent) reply.null();
-  if (lookup != Lookup::kFound) return call.answered(lookup);
+  if (lookup != Lookup::kFound) return call.to_read_result(lookup);
   if (is_string(value.type)) {
     reply.bulk(value.type == ValueType::kPagedString ? "raw" : encoding_of_string(value.data));
     return lookup;
   }
-  Collection collection(call.map, value.data, collections::order_of(value.type));
-  const std::string_view encoding = encoding_of(value.type, collection);
+  Collection collection(call.map, value.data, collections::element_order_of(value.type));
+  const std::string_view encoding = encoding_of_collection(value.type, collection);
   if (collection.failed()) {
-    return read_failure_of(collection, call, call.args[2], value.mod_index);
+    return classify_read_failure(collection, call, call.args[2], value.mod_index);
   }
   reply.bulk(encoding);
   return lookup;
 }
 
 // Calls `answer` if the key of an OBJECT subcommand exists. Otherwise, replies with null.
-inline Lookup reply_if_exists(const ReadCall& call, resp::Writer& reply, const auto& answer) {
+inline Lookup answer_or_reply_null(const ReadCall& call, resp::Writer& reply, const auto& answer) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[2], value);
   if (lookup == Lookup::kAbsent) reply.null();
   if (lookup == Lookup::kFound) answer();
-  return call.answered(lookup);
+  return call.to_read_result(lookup);
 }
 
 inline Lookup object_refcount(const ReadCall& call, resp::Writer& reply) {
-  return reply_if_exists(call, reply, [&] { reply.integer(1); });
+  return answer_or_reply_null(call, reply, [&] { reply.integer(1); });
 }
 
 // Implements OBJECT FREQ, which fails for every existing key. The error message begins like the one
 // that Redis sends without an LFU policy. `redis-cli --hotkeys` shows the message to the user.
 inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
-  return reply_if_exists(call, reply, [&] {
+  return answer_or_reply_null(call, reply, [&] {
     reply.error(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Seshat has no "
         "such policy, because it never evicts keys. MONITOR shows which keys are used, and `seshat "
@@ -248,8 +248,9 @@ inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
 // Implements OBJECT IDLETIME. The result is a lower bound of the key's idle time on this node. An
 // overestimate would be unsafe, because some clients delete keys that have been idle for long.
 inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
-  return reply_if_exists(call, reply, [&] {
-    if (call.uses != nullptr) return reply.integer(call.uses->idle_s(call.number, call.args[2]));
+  return answer_or_reply_null(call, reply, [&] {
+    if (call.key_access_times != nullptr)
+      return reply.integer(call.key_access_times->idle_seconds(call.database_number, call.args[2]));
     reply.error(
         "ERR every node has its own idle times: use OBJECT IDLETIME outside of transactions and "
         "scripts");
@@ -276,7 +277,7 @@ inline std::uint64_t estimated_pages_bytes(Collection& collection, std::uint64_t
   }
   // Scale the sample up. B-tree pages are three quarters full on average, and a sorted set stores
   // its members in two trees.
-  const std::uint64_t trees = collection.members() != nullptr ? 2 : 1;
+  const std::uint64_t trees = collection.member_tree() != nullptr ? 2 : 1;
   return sampled_bytes * size / samples * trees * 4 / 3;
 }
 
@@ -296,22 +297,22 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = call.get(call.args[2], value);
   if (lookup == Lookup::kAbsent) reply.null();
   if (lookup == Lookup::kFound) {
-    const std::size_t map_key_bytes = call.scratch.map_key.size();
+    const std::size_t map_key_bytes = call.scratch.row_key.size();
     const std::size_t index_bytes =
-        may_expire(value) ? map_key_bytes + kExpiryKeyHeadBytes - kValueKeyHeadBytes : 0;
-    std::uint64_t bytes = map_key_bytes + call.scratch.record.size() + index_bytes;
+        has_expiry(value) ? map_key_bytes + kExpiryKeyHeaderBytes - kValueKeyHeaderBytes : 0;
+    std::uint64_t bytes = map_key_bytes + call.scratch.encoded_row.size() + index_bytes;
     if (value.type == ValueType::kPagedString) {
       bytes += collections::element_count_in(value.data);
-    } else if (value.type != ValueType::kString && collections::read_header(value.data)) {
-      Collection collection(call.map, value.data, collections::order_of(value.type));
+    } else if (value.type != ValueType::kString && collections::decode_tree_header(value.data)) {
+      Collection collection(call.map, value.data, collections::element_order_of(value.type));
       bytes += estimated_pages_bytes(collection, static_cast<std::uint64_t>(*samples));
       if (collection.failed()) {
-        return read_failure_of(collection, call, call.args[2], value.mod_index);
+        return classify_read_failure(collection, call, call.args[2], value.mod_index);
       }
     }
     reply.integer(static_cast<std::int64_t>(bytes));
   }
-  return call.answered(lookup);
+  return call.to_read_result(lookup);
 }
 
 // Implements the read that WATCH needs. For each key, replies with the four integers of its
@@ -322,7 +323,7 @@ inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
   reply.array(4 * (call.args.size() - 1));
   for (const std::string_view key : call.args.subspan(1)) {
     WatchToken token;
-    const Lookup lookup = read_watch_token(call.map, key, times, token, call.number);
+    const Lookup lookup = read_watch_token(call.map, key, times, token, call.database_number);
     if (lookup != Lookup::kFound) {
       reply.cut_back(begin);
       return lookup;
@@ -330,7 +331,7 @@ inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
     reply.integer(static_cast<std::int64_t>(token.mod_index.value));
     reply.integer(token.is_present ? 1 : 0);
     reply.integer(static_cast<std::int64_t>(token.watch_index.value));
-    reply.integer(token.number);
+    reply.integer(token.database_number);
   }
   return Lookup::kFound;
 }
@@ -338,14 +339,14 @@ inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void del(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   std::int64_t count = 0;
   for (const std::string_view key : call.args.subspan(1)) count += call.keys->erase(key) ? 1 : 0;
   call.reply.integer(count);
 }
 
 inline void persist(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const StoredValue* value = call.keys->get(call.args[1]);
   if (value == nullptr || !value->expires_at_ms) return call.reply.integer(0);
   call.keys->set_expiry(call.args[1], std::nullopt);
@@ -353,7 +354,7 @@ inline void persist(WriteCall& call) {
 }
 
 inline void rename(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const bool is_same_key = call.args[1] == call.args[2];
   const bool source_exists = is_same_key ? call.keys->get(call.args[1]) != nullptr
                                          : call.keys->rename(call.args[1], call.args[2]);
@@ -362,7 +363,7 @@ inline void rename(WriteCall& call) {
 }
 
 inline void renamenx(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   if (call.keys->get(call.args[1]) == nullptr) return call.reply.error("ERR no such key");
   if (call.keys->get(call.args[2]) != nullptr) return call.reply.integer(0);
   (void)call.keys->rename(call.args[1], call.args[2]);
@@ -384,8 +385,8 @@ inline bool parse_copy_options(const WriteCall& call, CopyOptions& options) {
     if (equals_ignoring_case(call.args[i], "replace")) {
       options.replace = true;
     } else if (equals_ignoring_case(call.args[i], "db") && i + 1 < call.args.size()) {
-      const auto database = arguments::parse_database(call.args[++i]);
-      if (!database) return refuse(arguments::database_error(call.args[i]));
+      const auto database = arguments::parse_database_index(call.args[++i]);
+      if (!database) return refuse(arguments::database_index_error(call.args[i]));
       if (!database_exists(call, *database)) return refuse("ERR DB index is out of range");
       options.database = static_cast<std::uint32_t>(*database);
     } else {
@@ -402,7 +403,7 @@ inline void copy(WriteCall& call) {
   if (call.args[1] == call.args[2] && target == call.database) {
     return call.reply.error(kSameObjectError);
   }
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   Keyspace& keys = *call.keys;
   if (keys.get(call.args[1]) == nullptr) return call.reply.integer(0);
   keys.select(target);
@@ -418,14 +419,14 @@ inline void copy(WriteCall& call) {
 // Implements MOVE: copies the key to the target database and then erases the original.
 
 inline void move(WriteCall& call) {
-  const auto database = arguments::parse_database(call.args[2]);
-  if (!database) return call.reply.error(arguments::database_error(call.args[2]));
+  const auto database = arguments::parse_database_index(call.args[2]);
+  if (!database) return call.reply.error(arguments::database_index_error(call.args[2]));
   if (!database_exists(call, *database)) {
     return call.reply.error("ERR DB index is out of range");
   }
   const auto target = static_cast<std::uint32_t>(*database);
   if (target == call.database) return call.reply.error(kSameObjectError);
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   Keyspace& keys = *call.keys;
   keys.select(target);
   const bool is_free = keys.get(call.args[1]) == nullptr;
@@ -437,15 +438,16 @@ inline void move(WriteCall& call) {
 }
 
 inline void swapdb(WriteCall& call) {
-  const auto first = arguments::parse_database(call.args[1]);
+  const auto first = arguments::parse_database_index(call.args[1]);
   if (!first) return call.reply.error("ERR invalid first DB index");
-  const auto second = arguments::parse_database(call.args[2]);
+  const auto second = arguments::parse_database_index(call.args[2]);
   if (!second) return call.reply.error("ERR invalid second DB index");
   if (!database_exists(call, *first) || !database_exists(call, *second)) {
     return call.reply.error("ERR DB index is out of range");
   }
-  if (call.checking()) return;
-  call.keys->swap(static_cast<std::uint32_t>(*first), static_cast<std::uint32_t>(*second));
+  if (call.is_validating()) return;
+  call.keys->swap_databases(static_cast<std::uint32_t>(*first),
+                            static_cast<std::uint32_t>(*second));
   call.reply.simple_string("OK");
 }
 
@@ -458,7 +460,7 @@ inline bool should_flush_now(const WriteCall& call) {
     call.reply.error(kSyntaxError);
     return false;
   }
-  return !call.checking();
+  return !call.is_validating();
 }
 
 inline void flushdb(WriteCall& call) {
@@ -476,7 +478,7 @@ inline void flushall(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kMemoryCommands = std::to_array<Command>({
+inline constexpr auto kMemorySubcommands = std::to_array<Command>({
     {.name = "memory|usage", .read = &memory_usage, .arity = -3,
      .flags = kReadOnly | kNoTouch, .keys = {2, 2, 1, "RO"}, .group = "server",
      .since = "4.0.0", .complexity = "O(1)",
@@ -484,7 +486,7 @@ inline constexpr auto kMemoryCommands = std::to_array<Command>({
      .arguments = "key [SAMPLES count]"},
 });
 
-inline constexpr auto kObjectCommands = in_group("generic", std::to_array<Command>({
+inline constexpr auto kObjectSubcommands = with_default_group("generic", std::to_array<Command>({
     {.name = "object|encoding", .read = &object_encoding, .arity = 3,
      .flags = kReadOnly | kNoTouch, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
      .complexity = "O(1)", .summary = "Returns how Redis would store a value", .arguments = "key"},
@@ -503,67 +505,67 @@ inline constexpr auto kObjectCommands = in_group("generic", std::to_array<Comman
 }));
 
 // The commands that work on keys of any type.
-inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("generic", std::to_array<Command>({
     {.name = "copy", .write = &copy, .arity = -3, .flags = kWrite | kDenyOom,
      .keys = {1, 2, 1, "RW access"}, .since = "6.2.0", .complexity = "O(1)",
      .summary = "Copies a value to another key, also of another database",
      .arguments = "source destination [DB destination-db] [REPLACE]",
-     .reach = Reach::kDatabaseOption},
+     .access_scope = AccessScope::kDatabaseOption},
     {.name = "dbsize", .read = &dbsize, .arity = 1, .flags = kAllowedOnFollowers | kReadOnly | kFast, .group = "server",
      .since = "1.0.0", .complexity = "O(1)", .summary = "Counts the keys of the selected database",
-     .reach = Reach::kDatabase, .merge = ReplyMerge::kSum},
+     .access_scope = AccessScope::kDatabase, .merge = ReplyMergePolicy::kSum},
     {.name = "del", .write = &del, .arity = -2, .flags = kWrite, .keys = {1, -1, 1, "RM delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Deletes keys and returns how many existed", .arguments = "key ...",
-     .plain_operation = OperationType::kDelete, .reach = Reach::kEachKey, .merge = ReplyMerge::kSum},
+     .plain_operation = OperationType::kDelete, .access_scope = AccessScope::kEachKey, .merge = ReplyMergePolicy::kSum},
     {.name = "exists", .read = &exists, .arity = -2, .flags = kReadOnly | kNoTouch | kFast,
      .keys = {1, -1, 1, "RO"}, .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
-     .summary = "Counts the keys that exist", .arguments = "key ...", .reach = Reach::kEachKey, .merge = ReplyMerge::kSum},
-    {.name = "expire", .write = &write_with<set_time_to_live, ExpireTime::Kind::kSeconds>,
+     .summary = "Counts the keys that exist", .arguments = "key ...", .access_scope = AccessScope::kEachKey, .merge = ReplyMergePolicy::kSum},
+    {.name = "expire", .write = &write_with_constants<set_time_to_live, ExpireTimeArgument::Kind::kSeconds>,
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "1.0.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in seconds from now",
      .arguments = "key seconds [condition@7.0.0: NX | XX | GT | LT]"},
-    {.name = "expireat", .write = &write_with<set_time_to_live, ExpireTime::Kind::kAtSeconds>,
+    {.name = "expireat", .write = &write_with_constants<set_time_to_live, ExpireTimeArgument::Kind::kAtSeconds>,
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "1.2.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in seconds since 1970",
      .arguments = "key unix-time-seconds [condition@7.0.0: NX | XX | GT | LT]"},
-    {.name = "expiretime", .read = &read_with<reply_expiry, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>, .arity = 2,
+    {.name = "expiretime", .read = &read_with_constants<reply_expiry, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>, .arity = 2,
      .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.0.0",
      .complexity = "O(1)", .summary = "Returns when a key expires, in seconds since 1970",
      .arguments = "key"},
     {.name = "flushall", .write = &flushall, .arity = -1, .flags = kWrite | kDangerous,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Deletes all keys of all databases",
-     .arguments = "[async: ASYNC@4.0.0 | SYNC@6.2.0]", .reach = Reach::kEverything},
+     .arguments = "[async: ASYNC@4.0.0 | SYNC@6.2.0]", .access_scope = AccessScope::kEverything},
     {.name = "flushdb", .write = &flushdb, .arity = -1, .flags = kWrite | kDangerous,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Deletes all keys of the selected database",
-     .arguments = "[async: ASYNC@4.0.0 | SYNC@6.2.0]", .reach = Reach::kDatabase},
+     .arguments = "[async: ASYNC@4.0.0 | SYNC@6.2.0]", .access_scope = AccessScope::kDatabase},
     {.name = "memory", .arity = -2, .group = "server", .since = "4.0.0",
      .complexity = "Depends on subcommand.", .summary = "A container for commands about memory",
-     .subcommands = kMemoryCommands},
+     .subcommands = kMemorySubcommands},
     {.name = "move", .write = &move, .arity = 3, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW access delete"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Moves a key to another database, unless it exists there", .arguments = "key db",
-     .reach = Reach::kTwoDatabases},
+     .access_scope = AccessScope::kTwoDatabases},
     {.name = "object", .arity = -2, .since = "2.2.3", .complexity = "Depends on subcommand.",
-     .summary = "A container for commands about what keys hold", .subcommands = kObjectCommands},
+     .summary = "A container for commands about what keys hold", .subcommands = kObjectSubcommands},
     {.name = "persist", .write = &persist, .arity = 2, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "2.2.0", .complexity = "O(1)",
      .summary = "Removes the time to live of a key", .arguments = "key"},
-    {.name = "pexpire", .write = &write_with<set_time_to_live, ExpireTime::Kind::kMilliseconds>,
+    {.name = "pexpire", .write = &write_with_constants<set_time_to_live, ExpireTimeArgument::Kind::kMilliseconds>,
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "2.6.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in milliseconds from now",
      .arguments = "key milliseconds [condition@7.0.0: NX | XX | GT | LT]"},
-    {.name = "pexpireat", .write = &write_with<set_time_to_live, ExpireTime::Kind::kAtMilliseconds>,
+    {.name = "pexpireat", .write = &write_with_constants<set_time_to_live, ExpireTimeArgument::Kind::kAtMilliseconds>,
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "2.6.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in milliseconds since 1970",
      .arguments = "key unix-time-milliseconds [condition@7.0.0: NX | XX | GT | LT]"},
-    {.name = "pexpiretime", .read = &read_with<reply_expiry, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>,
+    {.name = "pexpiretime", .read = &read_with_constants<reply_expiry, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>,
      .arity = 2, .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"},
      .since = "7.0.0", .complexity = "O(1)",
      .summary = "Returns when a key expires, in milliseconds since 1970", .arguments = "key"},
-    {.name = "pttl", .read = &read_with<reply_expiry, TimeOrigin::kNow, TimeUnit::kMilliseconds>, .arity = 2,
+    {.name = "pttl", .read = &read_with_constants<reply_expiry, TimeOrigin::kNow, TimeUnit::kMilliseconds>, .arity = 2,
      .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
      .complexity = "O(1)", .summary = "Returns the time to live of a key in milliseconds",
      .arguments = "key"},
@@ -576,11 +578,11 @@ inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
     {.name = "swapdb", .write = &swapdb, .arity = 3, .flags = kWrite | kFast | kDangerous,
      .group = "server", .since = "4.0.0", .complexity = "O(1)",
      .summary = "Exchanges the keys of two databases", .arguments = "index1 index2",
-     .reach = Reach::kTwoDatabases},
+     .access_scope = AccessScope::kTwoDatabases},
     {.name = "touch", .read = &exists, .arity = -2, .flags = kReadOnly | kFast,
      .keys = {1, -1, 1, "RO"}, .since = "3.2.1", .complexity = "O(N) where N is the number of keys",
-     .summary = "Counts the keys that exist", .arguments = "key ...", .reach = Reach::kEachKey, .merge = ReplyMerge::kSum},
-    {.name = "ttl", .read = &read_with<reply_expiry, TimeOrigin::kNow, TimeUnit::kSeconds>, .arity = 2,
+     .summary = "Counts the keys that exist", .arguments = "key ...", .access_scope = AccessScope::kEachKey, .merge = ReplyMergePolicy::kSum},
+    {.name = "ttl", .read = &read_with_constants<reply_expiry, TimeOrigin::kNow, TimeUnit::kSeconds>, .arity = 2,
      .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(1)", .summary = "Returns the time to live of a key in seconds",
      .arguments = "key"},
@@ -590,7 +592,7 @@ inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
     {.name = "unlink", .write = &del, .arity = -2, .flags = kWrite | kFast,
      .keys = {1, -1, 1, "RM delete"}, .since = "4.0.0",
      .complexity = "O(N) where N is the number of keys", .summary = "Deletes keys, as DEL",
-     .arguments = "key ...", .plain_operation = OperationType::kDelete, .reach = Reach::kEachKey, .merge = ReplyMerge::kSum},
+     .arguments = "key ...", .plain_operation = OperationType::kDelete, .access_scope = AccessScope::kEachKey, .merge = ReplyMergePolicy::kSum},
     {.name = "watch", .read = &watch, .arity = -2,
      .flags = kReadOnly | kNoTouch | kNoScript | kLoading | kStale | kFast | kAllowBusy |
         kNotQueuedInMulti, .keys = {1, -1, 1, "RO"}, .group = "transactions", .since = "2.2.0",

@@ -33,13 +33,13 @@ inline std::optional<ListEnd> parse_list_end(std::string_view name) {
   return std::nullopt;
 }
 
-inline void push_to(Collection& list, ListEnd end, std::string_view value) {
+inline void push_element(Collection& list, ListEnd end, std::string_view value) {
   list.insert_at(end == ListEnd::kLeft ? 0 : list.size(), {}, value);
 }
 
 // Removes up to `count` elements from one end of `list` and returns them in the order popped.
-inline std::vector<std::string> pop_from(const WriteCall& call, Collection& list, ListEnd end,
-                                         std::uint64_t count) {
+inline std::vector<std::string> pop_elements(const WriteCall& call, Collection& list, ListEnd end,
+                                             std::uint64_t count) {
   std::vector<std::string> popped;
   count = std::min(count, list.size());
   const bool is_left = end == ListEnd::kLeft;
@@ -47,7 +47,7 @@ inline std::vector<std::string> pop_from(const WriteCall& call, Collection& list
   list.visit(first, count, is_left ? Direction::kForward : Direction::kBackward,
              [&](const Element& element) {
                popped.emplace_back(element.value);
-               return call.keys->rows().count_memory(element.value.size() + kElementOverheadBytes);
+               return call.keys->rows().charge_memory(element.value.size() + kElementOverheadBytes);
              });
   list.erase_range(first, count);
   return popped;
@@ -61,8 +61,8 @@ inline void reply_elements(resp::Writer& reply, const std::vector<std::string>& 
 enum class IfKeyMissing : std::uint8_t { kCreate, kIgnore };
 
 // Implements LPUSH, RPUSH, LPUSHX and RPUSHX.
-inline void push(WriteCall& call, ListEnd end, IfKeyMissing if_absent) {
-  if (call.checking()) return;
+inline void push_and_reply(WriteCall& call, ListEnd end, IfKeyMissing if_absent) {
+  if (call.is_validating()) return;
   ChangedList list(call, call.args[1]);
   if (list.is_refused()) return;
   if (!list.existed() && if_absent == IfKeyMissing::kIgnore) return call.reply.integer(0);
@@ -73,44 +73,44 @@ inline void push(WriteCall& call, ListEnd end, IfKeyMissing if_absent) {
   call.reply.integer(static_cast<std::int64_t>(list->size()));
 }
 
-inline void pop(WriteCall& call, ListEnd end) {
-  if (call.args.size() > 3) return call.reply.error(wrong_arity_text(call.name));
+inline void pop_and_reply(WriteCall& call, ListEnd end) {
+  if (call.args.size() > 3) return call.reply.error(wrong_arity_error(call.name));
   const bool has_count = call.args.size() == 3;
   std::optional<std::int64_t> count = 1;
   if (has_count)
-    count = arguments::parse_at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
-  if (!count || call.checking()) return;
+    count = arguments::parse_integer_at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
+  if (!count || call.is_validating()) return;
   ChangedList list(call, call.args[1]);
   if (list.is_refused()) return;
   if (!list.existed()) return has_count ? call.reply.raw(kNullArrayReply) : call.reply.null();
   if (*count == 0) return call.reply.array(0);
-  const auto popped = pop_from(call, *list, end, static_cast<std::uint64_t>(*count));
+  const auto popped = pop_elements(call, *list, end, static_cast<std::uint64_t>(*count));
   list.save();
   if (has_count) return reply_elements(call.reply, popped);
   if (!popped.empty()) call.reply.bulk(popped.front());
 }
 
 // Implements LMOVE and RPOPLPUSH: pops an element from one list and pushes it onto another.
-inline void move(WriteCall& call, ListEnd from_end, ListEnd to_end) {
-  if (call.checking()) return;
-  if (call.skips_wrong_type(call.args[1], ValueType::kList)) return call.reply.null();
+inline void move_between_lists(WriteCall& call, ListEnd from_end, ListEnd to_end) {
+  if (call.is_validating()) return;
+  if (call.should_skip_wrong_type(call.args[1], ValueType::kList)) return call.reply.null();
   ChangedList from(call, call.args[1]);
   if (from.is_refused()) return;
   if (!from.existed()) return call.reply.null();
   const bool rotates = call.args[1] == call.args[2];
   std::string moved;
   const auto take = [&] {
-    const auto popped = pop_from(call, *from, from_end, 1);
+    const auto popped = pop_elements(call, *from, from_end, 1);
     if (!popped.empty()) moved = popped.front();
   };
   if (rotates) {
     take();
-    push_to(*from, to_end, moved);
+    push_element(*from, to_end, moved);
   } else {
     ChangedList to(call, call.args[2]);
     if (to.is_refused()) return;
     take();
-    push_to(*to, to_end, moved);
+    push_element(*to, to_end, moved);
     to.save();
   }
   from.save();
@@ -121,14 +121,14 @@ inline void move(WriteCall& call, ListEnd from_end, ListEnd to_end) {
 // command name for LMPOP and the timeout for BLMPOP.
 inline void pop_first_non_empty(WriteCall& call, Args args) {
   const auto parsed = parse_pop_arguments(args, "left", "right", call.reply);
-  if (!parsed || call.checking()) return;
-  const ListEnd end = parsed->is_first ? ListEnd::kLeft : ListEnd::kRight;
+  if (!parsed || call.is_validating()) return;
+  const ListEnd end = parsed->pops_from_front ? ListEnd::kLeft : ListEnd::kRight;
   for (const std::string_view key : parsed->keys) {
-    if (call.skips_wrong_type(key, ValueType::kList)) continue;
+    if (call.should_skip_wrong_type(key, ValueType::kList)) continue;
     ChangedList list(call, key);
     if (list.is_refused()) return;
     if (!list.existed()) continue;
-    const auto popped = pop_from(call, *list, end, parsed->count);
+    const auto popped = pop_elements(call, *list, end, parsed->count);
     list.save();
     call.reply.array(2);
     call.reply.bulk(key);
@@ -159,12 +159,12 @@ inline bool parse_lpos_options(const ReadCall& call, resp::Writer& reply, LposOp
         return false;
       }
     } else if (has_next && equals_ignoring_case(call.args[i], "count")) {
-      search.count =
-          arguments::parse_at_least(reply, call.args[i + 1], 0, "ERR COUNT can't be negative");
+      search.count = arguments::parse_integer_at_least(reply, call.args[i + 1], 0,
+                                                       "ERR COUNT can't be negative");
       if (!search.count) return false;
     } else if (has_next && equals_ignoring_case(call.args[i], "maxlen")) {
-      const auto max_length =
-          arguments::parse_at_least(reply, call.args[i + 1], 0, "ERR MAXLEN can't be negative");
+      const auto max_length = arguments::parse_integer_at_least(reply, call.args[i + 1], 0,
+                                                                "ERR MAXLEN can't be negative");
       if (!max_length) return false;
       search.max_comparisons = *max_length;
     } else {
@@ -213,10 +213,10 @@ inline std::vector<std::uint64_t> positions_to_remove(Collection& list, std::str
 
 // Implements LINDEX. As in Redis, a non-integer index is an error only if the key exists.
 inline Lookup lindex(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Collection* list = in.open<ValueType::kList>(call.args[1]);
     if (list == nullptr) return reply.null();
-    const auto index = arguments::integer(reply, call.args[2]);
+    const auto index = arguments::parse_integer_or_reply(reply, call.args[2]);
     if (!index) return;
     const auto size = static_cast<std::int64_t>(list->size());
     const std::int64_t at = *index < 0 ? *index + size : *index;
@@ -230,17 +230,17 @@ inline Lookup lindex(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup lrange(const ReadCall& call, resp::Writer& reply) {
-  const auto first = arguments::integer(reply, call.args[2]);
-  const auto last = first ? arguments::integer(reply, call.args[3]) : std::nullopt;
+  const auto first = arguments::parse_integer_or_reply(reply, call.args[2]);
+  const auto last = first ? arguments::parse_integer_or_reply(reply, call.args[3]) : std::nullopt;
   if (!last) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Collection* list = in.open<ValueType::kList>(call.args[1]);
     if (list == nullptr) return reply.array(0);
-    const arguments::Range range = arguments::range_of(*first, *last, list->size());
+    const arguments::IndexRange range = arguments::resolve_index_range(*first, *last, list->size());
     reply.array(static_cast<std::size_t>(range.count));
     list->visit(range.first, range.count, Direction::kForward, [&](const Element& element) {
       reply.bulk(element.value);
-      return in.has_room();
+      return in.is_within_memory_limit();
     });
   });
 }
@@ -248,7 +248,7 @@ inline Lookup lrange(const ReadCall& call, resp::Writer& reply) {
 inline Lookup lpos(const ReadCall& call, resp::Writer& reply) {
   LposOptions search;
   if (!parse_lpos_options(call, reply, search)) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Collection* list = in.open<ValueType::kList>(call.args[1]);
     std::vector<std::uint64_t> found;
     if (list != nullptr) found = find_positions(*list, call.args[2], search);
@@ -264,17 +264,17 @@ inline void lmove(WriteCall& call) {
   const auto from = parse_list_end(call.args[3]);
   const auto to = parse_list_end(call.args[4]);
   if (!from || !to) return call.reply.error(arguments::kSyntaxError);
-  move(call, *from, *to);
+  move_between_lists(call, *from, *to);
 }
 
 inline void lmpop(WriteCall& call) { pop_first_non_empty(call, call.args); }
 
 inline void lset(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedList list(call, call.args[1]);
   if (list.is_refused()) return;
   if (!list.existed()) return call.reply.error("ERR no such key");
-  const auto index = arguments::integer(call.reply, call.args[2]);
+  const auto index = arguments::parse_integer_or_reply(call.reply, call.args[2]);
   if (!index) return;
   const auto size = static_cast<std::int64_t>(list->size());
   const std::int64_t at = *index < 0 ? *index + size : *index;
@@ -289,7 +289,7 @@ inline void linsert(WriteCall& call) {
   if (!after && !equals_ignoring_case(call.args[2], "before")) {
     return call.reply.error(arguments::kSyntaxError);
   }
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedList list(call, call.args[1]);
   if (list.is_refused()) return;
   if (!list.existed()) return call.reply.integer(0);
@@ -302,7 +302,7 @@ inline void linsert(WriteCall& call) {
 
 inline void lrem(WriteCall& call) {
   const auto count = arguments::parse_signed_count(call.reply, call.args[2]);
-  if (!count || call.checking()) return;
+  if (!count || call.is_validating()) return;
   ChangedList list(call, call.args[1]);
   if (list.is_refused()) return;
   const auto found = positions_to_remove(*list, call.args[3], *count);
@@ -320,19 +320,20 @@ inline void lrem(WriteCall& call) {
 }
 
 inline void ltrim(WriteCall& call) {
-  const auto first = arguments::integer(call.reply, call.args[2]);
-  const auto last = first ? arguments::integer(call.reply, call.args[3]) : std::nullopt;
-  if (!last || call.checking()) return;
+  const auto first = arguments::parse_integer_or_reply(call.reply, call.args[2]);
+  const auto last =
+      first ? arguments::parse_integer_or_reply(call.reply, call.args[3]) : std::nullopt;
+  if (!last || call.is_validating()) return;
   ChangedList list(call, call.args[1]);
   if (list.is_refused()) return;
-  const arguments::Range kept = arguments::range_of(*first, *last, list->size());
+  const arguments::IndexRange kept = arguments::resolve_index_range(*first, *last, list->size());
   if (list.existed() && kept.count < list->size()) {
     const std::uint64_t end = kept.first + kept.count;
     list->erase_range(end, list->size() - end);
     list->erase_range(0, kept.first);
     list.save();
   } else if (list.existed()) {
-    call.keys->add_event(kListEvents, "ltrim", call.args[1]);
+    call.keys->add_key_event(kListEvents, "ltrim", call.args[1]);
   }
   call.reply.simple_string("OK");
 }
@@ -340,7 +341,7 @@ inline void ltrim(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = in_group("list", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("list", std::to_array<Command>({
     {.name = "lindex", .read = &lindex, .arity = 3, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(log N) where N is the size of the list",
@@ -350,7 +351,7 @@ inline constexpr auto kTable = in_group("list", std::to_array<Command>({
      .complexity = "O(N) where N is the position of the pivot",
      .summary = "Inserts an element before or after another one",
      .arguments = "key (where: BEFORE | AFTER) pivot element"},
-    {.name = "llen", .read = &reply_size<ValueType::kList>, .arity = 2, .flags = kReadOnly | kFast,
+    {.name = "llen", .read = &reply_collection_size<ValueType::kList>, .arity = 2, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Counts the elements of a list", .arguments = "key"},
     {.name = "lmove", .write = &lmove, .arity = 5, .flags = kWrite | kDenyOom | kReturnsValues,
@@ -362,7 +363,7 @@ inline constexpr auto kTable = in_group("list", std::to_array<Command>({
      .complexity = "O(N) where N is the number of elements returned",
      .summary = "Removes elements from the first list that has any, and returns them",
      .arguments = "numkeys key ... (where: LEFT | RIGHT) [COUNT count]"},
-    {.name = "lpop", .write = &write_with<pop, ListEnd::kLeft>, .arity = -2,
+    {.name = "lpop", .write = &write_with_constants<pop_and_reply, ListEnd::kLeft>, .arity = -2,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of elements returned",
      .summary = "Removes the first elements of a list and returns them",
@@ -371,11 +372,11 @@ inline constexpr auto kTable = in_group("list", std::to_array<Command>({
      .since = "6.0.6", .complexity = "O(N) where N is the size of the list",
      .summary = "Finds the positions of an element",
      .arguments = "key element [RANK rank] [COUNT num-matches] [MAXLEN len]"},
-    {.name = "lpush", .write = &write_with<push, ListEnd::kLeft, IfKeyMissing::kCreate>, .arity = -3,
+    {.name = "lpush", .write = &write_with_constants<push_and_reply, ListEnd::kLeft, IfKeyMissing::kCreate>, .arity = -3,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of elements",
      .summary = "Inserts elements at the beginning of a list", .arguments = "key element ..."},
-    {.name = "lpushx", .write = &write_with<push, ListEnd::kLeft, IfKeyMissing::kIgnore>, .arity = -3,
+    {.name = "lpushx", .write = &write_with_constants<push_and_reply, ListEnd::kLeft, IfKeyMissing::kIgnore>, .arity = -3,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"}, .since = "2.2.0",
      .complexity = "O(N) where N is the number of elements",
      .summary = "Inserts elements at the beginning of a list that exists",
@@ -395,21 +396,21 @@ inline constexpr auto kTable = in_group("list", std::to_array<Command>({
      .since = "1.0.0", .complexity = "O(log N) where N is the size of the list",
      .summary = "Removes all elements that are not between two positions",
      .arguments = "key start stop"},
-    {.name = "rpop", .write = &write_with<pop, ListEnd::kRight>, .arity = -2,
+    {.name = "rpop", .write = &write_with_constants<pop_and_reply, ListEnd::kRight>, .arity = -2,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of elements returned",
      .summary = "Removes the last elements of a list and returns them",
      .arguments = "key [count@6.2.0]"},
-    {.name = "rpoplpush", .write = &write_with<move, ListEnd::kRight, ListEnd::kLeft>, .arity = 3,
+    {.name = "rpoplpush", .write = &write_with_constants<move_between_lists, ListEnd::kRight, ListEnd::kLeft>, .arity = 3,
      .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
      .since = "1.2.0", .complexity = "O(1)",
      .summary = "Moves the last element of a list to the beginning of another one and returns it",
      .arguments = "source destination"},
-    {.name = "rpush", .write = &write_with<push, ListEnd::kRight, IfKeyMissing::kCreate>, .arity = -3,
+    {.name = "rpush", .write = &write_with_constants<push_and_reply, ListEnd::kRight, IfKeyMissing::kCreate>, .arity = -3,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of elements",
      .summary = "Appends elements to a list", .arguments = "key element ..."},
-    {.name = "rpushx", .write = &write_with<push, ListEnd::kRight, IfKeyMissing::kIgnore>, .arity = -3,
+    {.name = "rpushx", .write = &write_with_constants<push_and_reply, ListEnd::kRight, IfKeyMissing::kIgnore>, .arity = -3,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"}, .since = "2.2.0",
      .complexity = "O(N) where N is the number of elements",
      .summary = "Appends elements to a list that exists", .arguments = "key element ..."},

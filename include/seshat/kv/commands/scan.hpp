@@ -37,9 +37,9 @@ namespace seshat::key_commands {
 using arguments::kNotAnInteger;
 using arguments::kSyntaxError;
 
-// The exclusive upper bound of key positions. A position (ValueKeyParts::position) combines a key's
+// The exclusive upper bound of key positions. A position (ValueRowKeyParts::position) combines a key's
 // slot and hash, and defines the order of a scan.
-inline constexpr std::uint64_t kPositionsEnd = std::uint64_t{kSlotCount} << 48;
+inline constexpr std::uint64_t kScanPositionLimit = std::uint64_t{kSlotCount} << 48;
 
 // Layout of a SCAN cursor. A cursor stays below 2^53, because many clients keep it in a double:
 //
@@ -49,25 +49,25 @@ inline constexpr std::uint64_t kPositionsEnd = std::uint64_t{kSlotCount} << 48;
 // Most sections have at most one key, and SCAN normally returns a whole section in one reply.
 // An oversized section, whose key hashes may all be equal, is divided into parts by a second hash.
 // A cursor without kCursorMagic, such as 0, is taken as a key position.
-inline constexpr int kHashBits = 48;
+inline constexpr int kKeyHashBits = 48;
 // How many top bits of a key's hash the cursor contains.
-inline constexpr int kSectionHashBits = 17;
-inline constexpr int kPartBits = 6;  // cursor bits that subdivide a hash range with many keys
+inline constexpr int kBucketHashBits = 17;
+inline constexpr int kBucketPartBits = 6;  // cursor bits that subdivide a hash range with many keys
 // The number of low bits of a cursor that hold kCursorMagic, which marks the cursor as valid.
 inline constexpr int kCursorMagicBits = 16;
 inline constexpr std::uint64_t kCursorMagic = 0x5ca7;
-inline constexpr std::uint64_t kCursorEnd = 1ULL << 53;  // exclusive upper bound of cursors
+inline constexpr std::uint64_t kCursorLimit = 1ULL << 53;  // exclusive upper bound of cursors
 // SCAN splits a section (a range of key hashes) into this many parts if it is too large for one
 // reply.
-inline constexpr std::uint64_t kPartsPerSection = 1ULL << kPartBits;
+inline constexpr std::uint64_t kPartsPerBucket = 1ULL << kBucketPartBits;
 // The number of sections. A section consists of the keys that share a slot and a hash prefix.
-inline constexpr std::uint64_t kSectionCount = std::uint64_t{kSlotCount} << kSectionHashBits;
+inline constexpr std::uint64_t kScanBucketCount = std::uint64_t{kSlotCount} << kBucketHashBits;
 // The number of key hashes in a section: the keys that share a slot and a hash prefix.
-inline constexpr std::uint64_t kPositionsPerSection = 1ULL << (kHashBits - kSectionHashBits);
-static_assert(kSectionCount << (kPartBits + kCursorMagicBits) == kCursorEnd);
+inline constexpr std::uint64_t kPositionsPerBucket = 1ULL << (kKeyHashBits - kBucketHashBits);
+static_assert(kScanBucketCount << (kBucketPartBits + kCursorMagicBits) == kCursorLimit);
 // Size limit for returning a section (the keys that share a slot and a hash prefix) in one SCAN
 // reply. A section with more keys is split into parts, and each call returns one part.
-inline constexpr std::uint64_t kMaxSectionRows = 256;
+inline constexpr std::uint64_t kMaxUnsplitBucketRows = 256;
 
 // A decoded SCAN cursor: the point at which the scan continues.
 struct DecodedCursor {
@@ -77,26 +77,26 @@ struct DecodedCursor {
   std::uint64_t part = 0;
 
   // Returns the index of the cursor's section: the keys that share a slot and a hash prefix.
-  [[nodiscard]] std::uint64_t section() const { return position / kPositionsPerSection; }
+  [[nodiscard]] std::uint64_t bucket_index() const { return position / kPositionsPerBucket; }
 };
 
 // Builds the SCAN cursor for a section (a range of key hashes) and a part (a subset of its keys).
 // Returns 0, which ends the scan, only if `section` is past the last section.
 inline std::uint64_t encode_cursor(std::uint64_t section, std::uint64_t part) {
-  if (section >= kSectionCount) return 0;
-  return ((section << kPartBits | part) << kCursorMagicBits) | kCursorMagic;
+  if (section >= kScanBucketCount) return 0;
+  return ((section << kBucketPartBits | part) << kCursorMagicBits) | kCursorMagic;
 }
 
 // Returns the cursor that starts a scan at `slot`.
 inline std::uint64_t cursor_at_slot(Slot slot) {
-  return encode_cursor(std::uint64_t{slot} << kSectionHashBits, 0);
+  return encode_cursor(std::uint64_t{slot} << kBucketHashBits, 0);
 }
 
 inline DecodedCursor decode_cursor(std::uint64_t cursor) {
   const bool has_magic = (cursor & ((1ULL << kCursorMagicBits) - 1)) == kCursorMagic;
-  if (cursor < kCursorEnd && has_magic) {
+  if (cursor < kCursorLimit && has_magic) {
     const std::uint64_t place = cursor >> kCursorMagicBits;
-    return {(place >> kPartBits) * kPositionsPerSection, place % kPartsPerSection};
+    return {(place >> kBucketPartBits) * kPositionsPerBucket, place % kPartsPerBucket};
   }
   return {cursor, 0};
 }
@@ -104,9 +104,9 @@ inline DecodedCursor decode_cursor(std::uint64_t cursor) {
 // Returns which part `key` belongs to when a section (a range of key hashes) is too large for one
 // SCAN reply. The part comes from a second hash function, which usually separates keys whose first
 // hashes collide by accident or by attack.
-inline std::uint64_t section_part_of(std::string_view key) {
+inline std::uint64_t bucket_part_of(std::string_view key) {
   const std::uint64_t hash = fnv1a(key, kSplitmix64Step);
-  return ((hash ^ hash >> 32) * kSplitmix64Step) >> (64 - kPartBits);
+  return ((hash ^ hash >> 32) * kSplitmix64Step) >> (64 - kBucketPartBits);
 }
 
 // Selects the storage rows of one database during a scan. Row keys identify the database by an
@@ -128,21 +128,22 @@ class DatabaseRowFilter {
   // Decides how the scan treats the storage row `row`. If the row holds a wanted key, fills `key_parts`
   // and returns kInRange. If the scan should jump ahead, sets `skip_to` to the next row key to read
   // and returns kSkip.
-  [[nodiscard]] RowKind classify(std::string_view row, std::string_view record,
-                                 ValueKeyParts& key_parts, std::string& skip_to) {
-    if (!database_number_) return handle_first_row(row, record, skip_to);
-    const std::optional<ValueKeyParts> found = parse_value_key(row);
+  [[nodiscard]] RowKind classify_row(std::string_view row, std::string_view record,
+                                     ValueRowKeyParts& key_parts, std::string& skip_to) {
+    if (!database_number_) return read_database_number(row, record, skip_to);
+    const std::optional<ValueRowKeyParts> found = parse_value_row_key(row);
     if (!found) return RowKind::kDamaged;
     key_parts = *found;
     const bool is_numbered = *database_number_ != 0;
-    if (row.starts_with(kNumberedValuePrefix) != is_numbered) return RowKind::kEnd;
-    if (key_parts.copy == 0 && key_parts.number == *database_number_) {
-      return key_parts.position < end_position_ ? RowKind::kInRange : RowKind::kEnd;
+    if (row.starts_with(kValueWithDatabasePrefix) != is_numbered) return RowKind::kEnd;
+    if (key_parts.slot_copy == 0 && key_parts.database_number == *database_number_) {
+      return key_parts.slot_and_hash < end_position_ ? RowKind::kInRange : RowKind::kEnd;
     }
     // This row belongs to no key of the scanned database, so seek to the next position where the
     // database can have keys. Within a slot, rows are sorted by database number.
-    const std::uint64_t slot = key_parts.position >> 48;
-    const bool comes_later = key_parts.copy == 0 && key_parts.number < *database_number_;
+    const std::uint64_t slot = key_parts.slot_and_hash >> 48;
+    const bool comes_later =
+        key_parts.slot_copy == 0 && key_parts.database_number < *database_number_;
     const std::uint64_t next = comes_later ? slot << 48 : (slot + 1) << 48;
     if (next >= end_position_) return RowKind::kEnd;
     skip_to = first_row_key_at(*database_number_, std::max(next, first_position_));
@@ -152,25 +153,25 @@ class DatabaseRowFilter {
   // Returns a lower bound for the positions (slot and hash) of the keys that the scan can still
   // find after reaching `row`. Returns nullopt if no bound is known.
   [[nodiscard]] std::optional<std::uint64_t> min_position_after(std::string_view row) const {
-    const std::optional<ValueKeyParts> key_parts = parse_value_key(row);
+    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row);
     if (!database_number_ || !key_parts) return std::nullopt;
-    if (key_parts->number == *database_number_) return key_parts->position;
-    if (*database_number_ == 0) return kPositionsEnd;
-    const std::uint64_t slot =
-        (key_parts->position >> kHashBits) + (key_parts->number > *database_number_ ? 1 : 0);
-    return std::max(first_position_, slot << kHashBits);
+    if (key_parts->database_number == *database_number_) return key_parts->slot_and_hash;
+    if (*database_number_ == 0) return kScanPositionLimit;
+    const std::uint64_t slot = (key_parts->slot_and_hash >> kKeyHashBits) +
+                               (key_parts->database_number > *database_number_ ? 1 : 0);
+    return std::max(first_position_, slot << kKeyHashBits);
   }
 
  private:
   // Handles the first row of the scan: reads the database's internal number from the MachineState.
   // If no MachineState is stored yet, the database still has its initial number.
-  [[nodiscard]] RowKind handle_first_row(std::string_view row, std::string_view record,
-                                         std::string& skip_to) {
-    database_number_ = DatabaseStates::initial_number(database_);
-    if (row == kDataStateKey) {
+  [[nodiscard]] RowKind read_database_number(std::string_view row, std::string_view record,
+                                             std::string& skip_to) {
+    database_number_ = DatabaseStates::initial_storage_number(database_);
+    if (row == kMachineStateRowKey) {
       const Result<MachineState> state = codec::decode_machine_state(record);
       if (!state) return RowKind::kDamaged;
-      database_number_ = state->databases.number(database_);
+      database_number_ = state->databases.storage_number(database_);
     }
     skip_to = first_row_key_at(*database_number_, first_position_);
     return RowKind::kSkip;
@@ -187,16 +188,17 @@ class DatabaseRowFilter {
 class ScanWorkMeter {
  public:
   ScanWorkMeter(const ReadCall& call, std::uint64_t from)
-      : call_(call), current_slot_(from >> kHashBits) {}
+      : call_(call), current_slot_(from >> kKeyHashBits) {}
 
   [[nodiscard]] bool charge_row(std::uint64_t position, std::string_view key,
                                 std::string_view record) {
-    return charge_up_to(position, kWorkPerRow + kWorkPerKeyByte * key.size() + record.size());
+    return charge_up_to_position(position,
+                                 kWorkPerRow + kWorkPerKeyByte * key.size() + record.size());
   }
   // Charges a scan's fixed cost, and the slots passed up to `position`. Returns false if the work
   // budget is exceeded.
   [[nodiscard]] bool charge_scan_end(std::uint64_t position) {
-    return charge_up_to(position, kWorkPerScan);
+    return charge_up_to_position(position, kWorkPerScan);
   }
 
  private:
@@ -210,9 +212,9 @@ class ScanWorkMeter {
 
   // Charges `work_bytes`, plus the work for each slot that the scan has passed to reach `position`.
   // Returns false if the work limit is exceeded. Only scans in a transaction or script are charged.
-  [[nodiscard]] bool charge_up_to(std::uint64_t position, std::uint64_t work_bytes) {
+  [[nodiscard]] bool charge_up_to_position(std::uint64_t position, std::uint64_t work_bytes) {
     const std::uint64_t before =
-        std::exchange(current_slot_, std::max(current_slot_, position >> kHashBits));
+        std::exchange(current_slot_, std::max(current_slot_, position >> kKeyHashBits));
     return !call_.is_nested ||
            call_.map.count_work(work_bytes + kWorkPerSlot * (current_slot_ - before));
   }
@@ -226,38 +228,40 @@ class ScanWorkMeter {
 // if the key has expired or does not match `type`. After a long run of deleted rows, `visit` is
 // also called with `exists` false, so that the caller can stop. A damaged row fails the scan.
 template <class Visit>
-Lookup for_each_key_from(const ReadCall& call, std::uint64_t from, std::uint64_t to, Visit visit,
-                         std::optional<ValueType> type = {}) {
+Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t from, std::uint64_t to,
+                             Visit visit, std::optional<ValueType> type = {}) {
   if (from >= to) return Lookup::kFound;
   bool damaged = false;
   const std::uint64_t now_ms = call.times().latest_ms();
   const ReadTimes times{now_ms, now_ms};
   DatabaseRowFilter rows(call.database, from, to);
-  ValueKeyParts key_parts;
+  ValueRowKeyParts key_parts;
   ScanWorkMeter work(call, from);
   bool continues = true;
-  const std::string first =
-      call.is_nested ? rows.start_with_database_number(call.number) : std::string(kDataStateKey);
-  const Lookup lookup = call.map.scan_bounded(
-      first, std::string(1, kNumberedValuePrefix + 1),
+  const std::string first = call.is_nested ? rows.start_with_database_number(call.database_number)
+                                           : std::string(kMachineStateRowKey);
+  const Lookup lookup = call.map.scan_with_tombstone_limit(
+      first, std::string(1, kValueWithDatabasePrefix + 1),
       [&](std::string_view row, std::string_view record, std::string& skip_to) {
-        const DatabaseRowFilter::RowKind kind = rows.classify(row, record, key_parts, skip_to);
+        const DatabaseRowFilter::RowKind kind = rows.classify_row(row, record, key_parts, skip_to);
         damaged = kind == DatabaseRowFilter::RowKind::kDamaged;
         if (kind != DatabaseRowFilter::RowKind::kInRange)
           return kind == DatabaseRowFilter::RowKind::kSkip;
-        const auto slot = static_cast<KeyUnit>(key_parts.position >> kHashBits);
-        if (call.absent != nullptr && call.database == 0 && call.absent->has(slot)) {
-          skip_to = first_row_key_at(
-              key_parts.number, (call.absent->first_range_from(slot)->last + 1ULL) << kHashBits);
+        const auto slot = static_cast<KeyUnit>(key_parts.slot_and_hash >> kKeyHashBits);
+        if (call.unowned_keys != nullptr && call.database == 0 &&
+            call.unowned_keys->contains(slot)) {
+          skip_to = first_row_key_at(key_parts.database_number,
+                                     (call.unowned_keys->first_range_from(slot)->last + 1ULL)
+                                         << kKeyHashBits);
           return true;
         }
         const auto value = codec::decode_stored_value(record);
         damaged = !value;
         if (damaged) return false;
-        const bool key_exists = (!type || name_of(value->type) == name_of(*type)) &&
+        const bool key_exists = (!type || value_type_name(value->type) == value_type_name(*type)) &&
                                 check_expiry(*value, times) == Lookup::kFound;
-        continues = work.charge_row(key_parts.position, key_parts.key, record) &&
-                    visit(key_parts.position, key_parts.key, key_exists);
+        continues = work.charge_row(key_parts.slot_and_hash, key_parts.key, record) &&
+                    visit(key_parts.slot_and_hash, key_parts.key, key_exists);
         return continues;
       },
       [&](std::string_view row) {
@@ -280,11 +284,11 @@ class KeyFilter {
   explicit KeyFilter(std::string_view pattern) : pattern_(pattern) {}
 
   [[nodiscard]] bool matches(std::string_view key) {
-    glob_.allow(kGlobStepsPerKey + kGlobStepsPerByte * key.size());
+    glob_.raise_step_limit(kGlobStepsPerKey + kGlobStepsPerByte * key.size());
     return glob_.matches(pattern_, key);
   }
   // Returns whether pattern matching has exceeded its work limit.
-  [[nodiscard]] bool is_too_slow() const { return glob_.is_exhausted(); }
+  [[nodiscard]] bool has_exceeded_work_limit() const { return glob_.is_over_step_limit(); }
 
  private:
   static constexpr std::uint64_t kGlobStepsPerKey = 256;
@@ -292,12 +296,12 @@ class KeyFilter {
   static constexpr std::uint64_t kGlobStepsPerByte = 32;
 
   std::string_view pattern_;
-  GlobMatcher glob_{16 * GlobMatcher::kEventLoopSteps};
+  GlobMatcher glob_{16 * GlobMatcher::kMaxStepsOnEventLoop};
 };
 
 // Limits on one SCAN reply. COUNT is only a hint, so a larger COUNT is silently reduced.
 inline constexpr std::uint64_t kMaxScanCount = 100'000;
-inline constexpr std::size_t kMaxPageBytes = 8 << 20;
+inline constexpr std::size_t kMaxScanReplyBytes = 8 << 20;
 
 struct ScanOptions {
   std::uint64_t cursor = 0;
@@ -312,8 +316,8 @@ struct ScanOptions {
 };
 
 // Parses the cursor and the options of SCAN. On failure, writes an error reply and returns false.
-inline bool parse_scan(const ReadCall& call, resp::Writer& reply, ScanOptions& options) {
-  const auto cursor = arguments::cursor(reply, call.args[1]);
+inline bool parse_scan_arguments(const ReadCall& call, resp::Writer& reply, ScanOptions& options) {
+  const auto cursor = arguments::parse_scan_cursor(reply, call.args[1]);
   if (!cursor) return false;
   options.cursor = *cursor;
   for (std::size_t i = 2; i < call.args.size(); i += 2) {
@@ -347,27 +351,27 @@ struct ScanPage {
 
 // Collects the keys for one SCAN reply in `page`, until COUNT keys were examined or the reply is
 // full. It stops only between sections (groups of keys that share a slot and a hash prefix). If the
-// first section exceeds kMaxSectionRows, it adds no keys and sets `needs_parts`: the caller must
-// then use scan_section_part().
-inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage& page,
-                            bool& needs_parts) {
-  std::uint64_t section = kSectionCount;  // key range being read; kSectionCount: none yet
-  std::uint64_t rows = 0;                 // number of keys examined in `section`
+// first section exceeds kMaxUnsplitBucketRows, it adds no keys and sets `needs_parts`: the caller must
+// then use scan_bucket_part().
+inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, ScanPage& page,
+                                 bool& needs_parts) {
+  std::uint64_t section = kScanBucketCount;  // key range being read; kScanBucketCount: none yet
+  std::uint64_t rows = 0;                    // number of keys examined in `section`
   std::uint64_t rows_before_section = 0;
   std::size_t keys_before_section = 0;
   std::size_t size_bytes = 0;
   const std::uint64_t from = decode_cursor(std::exchange(page.cursor, 0)).position;
-  return for_each_key_from(
-      call, from, kPositionsEnd,
+  return for_each_key_in_range(
+      call, from, kScanPositionLimit,
       [&](std::uint64_t position, std::string_view key, bool key_exists) {
-        if (const std::uint64_t next = position / kPositionsPerSection; next != section) {
+        if (const std::uint64_t next = position / kPositionsPerBucket; next != section) {
           section = next;
           rows_before_section += std::exchange(rows, 0);
           keys_before_section = page.keys.size();
         }
-        const bool is_oversized = ++rows > kMaxSectionRows;
+        const bool is_oversized = ++rows > kMaxUnsplitBucketRows;
         if (is_oversized || rows_before_section >= options.count ||
-            (rows == 1 && size_bytes > kMaxPageBytes)) {
+            (rows == 1 && size_bytes > kMaxScanReplyBytes)) {
           page.keys.resize(keys_before_section);
           page.cursor = encode_cursor(section, 0);
           needs_parts = is_oversized && rows_before_section == 0;
@@ -382,15 +386,15 @@ inline Lookup scan_sections(const ReadCall& call, ScanOptions& options, ScanPage
 
 // Fills `page` with one part of a section (a range of key hashes) that is too large for one SCAN
 // reply. Each call reads the whole section and keeps only the keys of the cursor's part.
-inline Lookup scan_section_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
+inline Lookup scan_bucket_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
   const DecodedCursor place = decode_cursor(page.cursor);
-  const std::uint64_t section = place.section();
-  const bool is_last = place.part + 1 == kPartsPerSection;
+  const std::uint64_t section = place.bucket_index();
+  const bool is_last = place.part + 1 == kPartsPerBucket;
   page.cursor = is_last ? encode_cursor(section + 1, 0) : encode_cursor(section, place.part + 1);
-  return for_each_key_from(
-      call, section * kPositionsPerSection, (section + 1) * kPositionsPerSection,
+  return for_each_key_in_range(
+      call, section * kPositionsPerBucket, (section + 1) * kPositionsPerBucket,
       [&](std::uint64_t, std::string_view key, bool key_exists) {
-        if (key_exists && section_part_of(key) == place.part && options.matches_key(key)) {
+        if (key_exists && bucket_part_of(key) == place.part && options.matches_key(key)) {
           page.keys.emplace_back(key);
         }
         return true;
@@ -412,14 +416,14 @@ inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
   std::size_t found_bytes = 0;
   KeyFilter filter(call.args[1]);
   const auto take = [&](std::uint64_t, std::string_view key, bool key_exists) {
-    if (!key_exists || !filter.matches(key)) return !filter.is_too_slow();
+    if (!key_exists || !filter.matches(key)) return !filter.has_exceeded_work_limit();
     found.emplace_back(key);
     found_bytes += key.size() + sizeof(std::string);
     return found_bytes <= call.budget.memory_bytes;
   };
-  const Lookup lookup = for_each_key_from(call, 0, kPositionsEnd, take);
+  const Lookup lookup = for_each_key_in_range(call, 0, kScanPositionLimit, take);
   if (lookup != Lookup::kFound) return lookup;
-  if (filter.is_too_slow()) {
+  if (filter.has_exceeded_work_limit()) {
     reply.error(kPatternTooSlowError);
   } else if (found_bytes > call.budget.memory_bytes) {
     reply.error("ERR reply too large: ask for fewer keys, or use SCAN");
@@ -433,14 +437,14 @@ inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
 // while keys are added and removed. As in Redis, a key may be returned twice.
 inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
   ScanOptions options;
-  if (!parse_scan(call, reply, options)) return Lookup::kFound;
+  if (!parse_scan_arguments(call, reply, options)) return Lookup::kFound;
   ScanPage page{options.cursor, {}};
   bool needs_parts = decode_cursor(options.cursor).part > 0;
   Lookup lookup = Lookup::kFound;
-  if (!needs_parts) lookup = scan_sections(call, options, page, needs_parts);
-  if (needs_parts && lookup == Lookup::kFound) lookup = scan_section_part(call, options, page);
+  if (!needs_parts) lookup = scan_whole_buckets(call, options, page, needs_parts);
+  if (needs_parts && lookup == Lookup::kFound) lookup = scan_bucket_part(call, options, page);
   if (lookup != Lookup::kFound) return lookup;
-  if (options.filter.is_too_slow()) {
+  if (options.filter.has_exceeded_work_limit()) {
     reply.error(kPatternTooSlowError);
     return lookup;
   }
@@ -455,15 +459,15 @@ inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
 inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
   thread_local std::mt19937_64 random{std::random_device{}()};
   const std::uint64_t start_position = (call.random_seed != 0 ? call.random_seed : random()) %
-                                       (std::uint64_t{kSlotCount} << kHashBits);
+                                       (std::uint64_t{kSlotCount} << kKeyHashBits);
   std::optional<std::string> found;
   const auto take = [&](std::uint64_t, std::string_view key, bool key_exists) {
     if (key_exists) found = std::string(key);
     return !key_exists;
   };
-  Lookup lookup = for_each_key_from(call, start_position, kPositionsEnd, take);
+  Lookup lookup = for_each_key_in_range(call, start_position, kScanPositionLimit, take);
   if (lookup == Lookup::kFound && !found) {
-    lookup = for_each_key_from(call, 0, start_position, take);
+    lookup = for_each_key_in_range(call, 0, start_position, take);
   }
   if (lookup != Lookup::kFound) return lookup;
   if (found) {
@@ -478,11 +482,11 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
   const auto slot = parse_slot(call.args[2], reply);
   if (!slot) return Lookup::kFound;
   std::int64_t count = 0;
-  const Lookup lookup = for_each_key_from(call, *slot << 48, (*slot + 1) << 48,
-                                          [&](std::uint64_t, std::string_view, bool key_exists) {
-                                            count += key_exists ? 1 : 0;
-                                            return true;
-                                          });
+  const Lookup lookup = for_each_key_in_range(
+      call, *slot << 48, (*slot + 1) << 48, [&](std::uint64_t, std::string_view, bool key_exists) {
+        count += key_exists ? 1 : 0;
+        return true;
+      });
   if (lookup == Lookup::kFound) reply.integer(count);
   return lookup;
 }
@@ -497,12 +501,13 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
   }
   std::vector<std::string> found;
   const Lookup lookup =
-      for_each_key_from(call, *slot << 48, (*slot + 1) << 48,
-                        [&](std::uint64_t, std::string_view key, bool key_exists) {
-                          if (found.size() >= static_cast<std::uint64_t>(*max_keys)) return false;
-                          if (key_exists) found.emplace_back(key);
-                          return true;
-                        });
+      for_each_key_in_range(call, *slot << 48, (*slot + 1) << 48,
+                            [&](std::uint64_t, std::string_view key, bool key_exists) {
+                              if (found.size() >= static_cast<std::uint64_t>(*max_keys))
+                                return false;
+                              if (key_exists) found.emplace_back(key);
+                              return true;
+                            });
   if (lookup == Lookup::kFound) reply_keys(found, reply);
   return lookup;
 }
@@ -510,18 +515,18 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kScanTable = in_group("generic", std::to_array<Command>({
+inline constexpr auto kScanTable = with_default_group("generic", std::to_array<Command>({
     {.name = "keys", .read = &keys, .arity = 2, .flags = kReadOnly | kDangerous,
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Lists the keys that match a pattern", .arguments = "pattern",
-     .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = ReplyMerge::kConcatenate},
+     .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase, .merge = ReplyMergePolicy::kConcatenate},
     {.name = "randomkey", .read = &randomkey, .arity = 1, .flags = kReadOnly,
      .since = "1.0.0", .complexity = "O(1)", .summary = "Returns a random key",
-     .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = ReplyMerge::kRandom},
+     .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase, .merge = ReplyMergePolicy::kRandom},
     {.name = "scan", .read = &scan, .arity = -2, .flags = kReadOnly, .since = "2.8.0",
      .complexity = "O(1) for each call", .summary = "Lists keys in several steps",
      .arguments = "cursor [MATCH pattern] [COUNT count] [TYPE@6.0.0 type]",
-     .kind = CommandKind::kScan, .reach = Reach::kDatabase, .merge = ReplyMerge::kCursor},
+     .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase, .merge = ReplyMergePolicy::kCursor},
 }));
 // clang-format on
 

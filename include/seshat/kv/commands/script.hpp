@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/script.hpp - EVAL, EVALSHA and SCRIPT.
 //
-//   EVAL ──> check the arguments ─> eval_as_read(): it only reads ──────> reply
+//   EVAL ──> check the arguments ─> try_eval_as_read(): it only reads ──────> reply
 //                               └─> log entry (kScripts) ──> eval() on every replica ──> reply
-//   EVAL_RO ──────────────────────> eval_as_read() ─────────────────────> reply
+//   EVAL_RO ──────────────────────> try_eval_as_read() ─────────────────────> reply
 //
 // Threads: checks and writes as in kv/command.hpp, but see kv/script_runs.hpp.
 #ifndef SESHAT_KV_COMMANDS_SCRIPT_HPP
@@ -85,7 +85,7 @@ inline constexpr std::uint64_t kWorkPerHashedByte = 8;
 inline bool find_script(WriteCall& call, std::string& sha1, std::string& body) {
   if (!is_evalsha(call.name)) {
     if (call.args[1].size() > kMaxScriptBytes) {
-      call.reply.error(kScriptTooLarge);
+      call.reply.error(kScriptTooLargeError);
       return false;
     }
     if (!call.keys->rows().count_work(call.args[1].size() * kWorkPerHashedByte)) return false;
@@ -97,7 +97,7 @@ inline bool find_script(WriteCall& call, std::string& sha1, std::string& body) {
   sha1 = to_lower(call.args[1]);
   const std::optional<std::string> bytes = sha1_from_hex(sha1);
   if (bytes && scripts.find(*bytes, body) == Lookup::kFound) return true;
-  scripts.failed() ? call.keys->fail() : call.reply.error(kUnknownScript);
+  scripts.failed() ? call.keys->mark_read_failed() : call.reply.error(kUnknownScriptError);
   return false;
 }
 
@@ -105,46 +105,47 @@ inline void apply_eval(WriteCall& call) {
   std::string body;
   std::string sha1;
   if (!find_script(call, sha1, body)) return;
-  const Header header = read_header(body);
+  const ParsedShebang header = parse_shebang(body);
   if (!header.problem.empty()) return call.reply.error(header.problem);
-  const std::string_view count_error = key_count_error(call.args);
+  const std::string_view count_error = numkeys_error(call.args);
   if (!count_error.empty()) return call.reply.error(count_error);
-  const bool is_compiled =
-      run_script(*call.entry, script_of(call.args, sha1, header.source),
-                 header.flags | (is_read_only_variant(call.name) ? script::kNoWrites : 0));
+  const bool is_compiled = run_script_for_entry(
+      *call.entry, make_script(call.args, sha1, header.source),
+      header.flags | (is_read_only_variant(call.name) ? script::kNoWritesFlag : 0));
   if (!is_compiled || is_evalsha(call.name)) return;
   ScriptStore scripts(call.keys->rows());
-  scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Source::kEval);
-  if (scripts.failed()) call.keys->fail();
+  scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Origin::kEval);
+  if (scripts.failed()) call.keys->mark_read_failed();
 }
 
 // Compiles the script `body` for SCRIPT LOAD and sets `sha1` to its digest.
 // On failure, reports the error through `call` and returns false.
 inline bool compile_script(WriteCall& call, std::string_view body, std::string& sha1) {
-  if (!may_compile(*call.keys)) return false;
-  if (!interpreter().problem().empty()) {
-    call.keys->fail();
+  if (!allow_or_defer_compile(*call.keys)) return false;
+  if (!thread_interpreter().init_error().empty()) {
+    call.keys->mark_read_failed();
     return false;
   }
-  const Header header = read_header(body);
+  const ParsedShebang header = parse_shebang(body);
   if (!header.problem.empty()) {
     call.reply.error(header.problem);
     return false;
   }
   sha1 = sha1_hex(body);
   const bool is_compiled =
-      interpreter(call.keys->cluster_version()).compile({sha1, header.source}, call.reply);
+      thread_interpreter(call.keys->cluster_version()).compile({sha1, header.source}, call.reply);
   const std::uint64_t work_bytes =
-      body.size() * kWorkPerHashedByte + interpreter().compilation().steps * kWorkPerStep;
+      body.size() * kWorkPerHashedByte +
+      thread_interpreter().last_compile_result().steps * kWorkPerLuaInstruction;
   return call.keys->rows().count_work(work_bytes) && is_compiled;
 }
 
 // Tries to run a script as a read, without a Raft log entry. Returns kAbsent if the script must go
 // through the log, for example because it writes, or because EVAL has to store a new script.
-inline Lookup eval_as_read(const ReadCall& call, resp::Writer& reply) {
+inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
   const bool only_reads = is_read_only_variant(call.args[0]);
   const bool has_sha1 = is_evalsha(call.args[0]);
-  if (call.args[1].size() > kMaxScriptBytes) return refuse(reply, kScriptTooLarge);
+  if (call.args[1].size() > kMaxScriptBytes) return reply_with_error(reply, kScriptTooLargeError);
   std::string body;
   std::string sha1 = has_sha1 ? to_lower(call.args[1]) : sha1_hex(call.args[1]);
   const std::optional<std::string> bytes = sha1_from_hex(sha1);
@@ -155,17 +156,19 @@ inline Lookup eval_as_read(const ReadCall& call, resp::Writer& reply) {
     if (!has_sha1) {
       body = call.args[1];
     } else if (!read_only_script_cache().find(sha1, body)) {
-      return refuse(reply, kUnknownScript);
+      return reply_with_error(reply, kUnknownScriptError);
     }
   }
-  const Header header = read_header(body);
-  if (!header.problem.empty()) return refuse(reply, header.problem);
-  const std::string_view count_error = key_count_error(call.args);
-  if (!count_error.empty()) return refuse(reply, count_error);
-  const Lookup lookup = answer(call, RecordingMap(call), script_of(call.args, sha1, header.source),
-                               (header.flags & script::kNoWrites) != 0 || only_reads, reply);
+  const ParsedShebang header = parse_shebang(body);
+  if (!header.problem.empty()) return reply_with_error(reply, header.problem);
+  const std::string_view count_error = numkeys_error(call.args);
+  if (!count_error.empty()) return reply_with_error(reply, count_error);
+  const Lookup lookup =
+      run_script_as_read(call, RepeatableReadMap(call), make_script(call.args, sha1, header.source),
+                         (header.flags & script::kNoWritesFlag) != 0 || only_reads, reply);
   const bool is_new = stored == Lookup::kAbsent && !has_sha1;
-  if (is_new && interpreter().has_compiled(sha1)) read_only_script_cache().add(sha1, body);
+  if (is_new && thread_interpreter().is_script_cached(sha1))
+    read_only_script_cache().add(sha1, body);
   return lookup;
 }
 
@@ -173,27 +176,27 @@ inline Lookup eval_as_read(const ReadCall& call, resp::Writer& reply) {
 
 // Stubs for builds without Lua. apply_eval() is never called, because a node without Lua does not
 // announce support for scripts to the other nodes.
-inline void apply_eval(WriteCall& call) { call.keys->fail(); }
+inline void apply_eval(WriteCall& call) { call.keys->mark_read_failed(); }
 inline bool compile_script(WriteCall& call, std::string_view /*body*/, std::string& /*sha1*/) {
-  call.keys->fail();
+  call.keys->mark_read_failed();
   return false;
 }
 
-inline Lookup eval_as_read(const ReadCall& /*call*/, resp::Writer& reply) {
-  reply.error(script::kNotAvailable);
+inline Lookup try_eval_as_read(const ReadCall& /*call*/, resp::Writer& reply) {
+  reply.error(script::kLuaUnavailableError);
   return Lookup::kFound;
 }
 
 #endif
 
 inline void eval(WriteCall& call) {
-  if (!call.checking()) return apply_eval(call);
-  const std::string_view count_error = key_count_error(call.args);
+  if (!call.is_validating()) return apply_eval(call);
+  const std::string_view count_error = numkeys_error(call.args);
   if (!count_error.empty()) return call.reply.error(count_error);
   if (!is_evalsha(call.name)) {
-    call.reply.raw(script_error_reply(call.args[1]));
-  } else if (!script::kIsAvailable) {
-    call.reply.error(script::kNotAvailable);
+    call.reply.raw(precheck_error_reply(call.args[1]));
+  } else if (!script::kIsLuaAvailable) {
+    call.reply.error(script::kLuaUnavailableError);
   }
 }
 
@@ -201,12 +204,12 @@ inline void eval(WriteCall& call) {
 
 inline void script_load(WriteCall& call) {
   const std::string_view body = call.args[2];
-  if (call.checking()) return call.reply.raw(script_error_reply(body));
+  if (call.is_validating()) return call.reply.raw(precheck_error_reply(body));
   std::string sha1;
   if (!compile_script(call, body, sha1)) return;
   ScriptStore scripts(call.keys->rows());
-  const bool fits = scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Source::kLoad);
-  if (scripts.failed()) return call.keys->fail();
+  const bool fits = scripts.add(*sha1_from_hex(sha1), body, ScriptStore::Origin::kLoad);
+  if (scripts.failed()) return call.keys->mark_read_failed();
   fits ? call.reply.bulk(sha1)
        : call.reply.error(
              "ERR too many scripts: remove them with SCRIPT FLUSH, and load again what "
@@ -217,13 +220,13 @@ inline void script_flush(WriteCall& call) {
   if (!are_flush_options_valid(call.args)) {
     return call.reply.error("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
   }
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ScriptStore scripts(call.keys->rows());
   scripts.erase_all();
 #ifdef SESHAT_WITH_LUA
   read_only_script_cache().clear();
 #endif
-  if (scripts.failed()) return call.keys->fail();
+  if (scripts.failed()) return call.keys->mark_read_failed();
   call.reply.simple_string("OK");
 }
 
@@ -245,7 +248,7 @@ inline Lookup script_exists(const ReadCall& call, resp::Writer& reply) {
 
 // Implements SCRIPT KILL, which always fails with NOTBUSY. Instead, a limit on Lua instructions
 // stops a runaway script, at the same instruction on every node.
-inline Lookup kill(const ReadCall& /*call*/, resp::Writer& reply) {
+inline Lookup script_kill(const ReadCall& /*call*/, resp::Writer& reply) {
   reply.error("NOTBUSY No scripts in execution right now.");
   return Lookup::kFound;
 }
@@ -253,39 +256,39 @@ inline Lookup kill(const ReadCall& /*call*/, resp::Writer& reply) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kScriptCommands = in_group("scripting", std::to_array<Command>({
+inline constexpr auto kScriptCommands = with_default_group("scripting", std::to_array<Command>({
     {.name = "script|exists", .read = &script_exists, .arity = -3, .flags = kReadOnly | kNoScript,
      .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
      .summary = "Tells which scripts EVALSHA would find", .arguments = "sha1 ...",
-     .reach = Reach::kCode, .merge = ReplyMerge::kLogicalAnd},
+     .access_scope = AccessScope::kStoredScripts, .merge = ReplyMergePolicy::kLogicalAnd},
     {.name = "script|flush", .write = &script_flush, .arity = -2, .flags = kWrite | kNoScript | kScripting,
      .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
      .summary = "Removes all scripts", .arguments = "[async@6.2.0: ASYNC | SYNC]",
-     .reach = Reach::kEverything},
-    {.name = "script|kill", .read = &kill, .arity = 2,
+     .access_scope = AccessScope::kEverything},
+    {.name = "script|kill", .read = &script_kill, .arity = 2,
      .flags = kReadOnly | kNoScript | kNoMulti | kAllowBusy, .since = "2.6.0", .complexity = "O(1)",
      .summary = "Always an error: scripts end by themselves"},
     {.name = "script|load", .write = &script_load, .arity = 3,
      .flags = kWrite | kNoScript | kStale | kScripting, .since = "2.6.0",
      .complexity = "O(N) where N is the length of the script",
-     .summary = "Stores a script for EVALSHA", .arguments = "script", .reach = Reach::kCode},
+     .summary = "Stores a script for EVALSHA", .arguments = "script", .access_scope = AccessScope::kStoredScripts},
 }));
 
-inline constexpr auto kTable = in_group("scripting", std::to_array<Command>({
-    {.name = "eval", .read = &eval_as_read, .write = &eval, .arity = -3,
+inline constexpr auto kTable = with_default_group("scripting", std::to_array<Command>({
+    {.name = "eval", .read = &try_eval_as_read, .write = &eval, .arity = -3,
      .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
      .since = "2.6.0", .complexity = "Depends on the script.", .summary = "Runs a script",
      .arguments = "script numkeys [key ...] [arg ...]"},
-    {.name = "eval_ro", .read = &eval_as_read, .write = &eval, .arity = -3,
+    {.name = "eval_ro", .read = &try_eval_as_read, .write = &eval, .arity = -3,
      .flags = kReadOnly | kNoScript | kScripting, .keys = {0, 0, 0, "RO access", 2},
      .since = "7.0.0", .complexity = "Depends on the script.",
      .summary = "Runs a script that may not write",
      .arguments = "script numkeys [key ...] [arg ...]"},
-    {.name = "evalsha", .read = &eval_as_read, .write = &eval, .arity = -3,
+    {.name = "evalsha", .read = &try_eval_as_read, .write = &eval, .arity = -3,
      .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
      .since = "2.6.0", .complexity = "Depends on the script.", .summary = "Runs a stored script",
      .arguments = "sha1 numkeys [key ...] [arg ...]"},
-    {.name = "evalsha_ro", .read = &eval_as_read, .write = &eval, .arity = -3,
+    {.name = "evalsha_ro", .read = &try_eval_as_read, .write = &eval, .arity = -3,
      .flags = kReadOnly | kNoScript | kScripting, .keys = {0, 0, 0, "RO access", 2},
      .since = "7.0.0", .complexity = "Depends on the script.",
      .summary = "Runs a stored script that may not write",

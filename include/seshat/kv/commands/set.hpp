@@ -43,8 +43,8 @@ void collect_members(CollectionReader& in, Collection& set, std::size_t max_memb
 
 // Returns up to `max_members` members that are in all `sets`.
 // It iterates over the smallest set and looks up each member in the others.
-inline Members intersection(CollectionReader& in, std::vector<Collection*> sets,
-                            std::size_t max_members) {
+inline Members intersection_of(CollectionReader& in, std::vector<Collection*> sets,
+                               std::size_t max_members) {
   Members found;
   if (std::ranges::find(sets, nullptr) != sets.end()) return found;
   std::ranges::stable_sort(sets, {}, [](const Collection* set) { return set->size(); });
@@ -55,7 +55,7 @@ inline Members intersection(CollectionReader& in, std::vector<Collection*> sets,
   return found;
 }
 
-inline Members difference(CollectionReader& in, const std::vector<Collection*>& sets) {
+inline Members difference_of(CollectionReader& in, const std::vector<Collection*>& sets) {
   Members found;
   if (sets.front() == nullptr) return found;
   collect_members(in, *sets.front(), arguments::kMaxInteger, found, [&](std::string_view member) {
@@ -72,7 +72,7 @@ inline Members union_of(CollectionReader& in, std::vector<Collection*> sets) {
   // result.
   HashSet<std::string> seen;
   for (Collection* set : sets) {
-    if (!in.has_room()) break;
+    if (!in.is_within_memory_limit()) break;
     collect_members(in, *set, arguments::kMaxInteger, found, [&](std::string_view member) {
       return sets.size() == 1 || (in.charge_lookup() && seen.emplace(member).second);
     });
@@ -89,21 +89,21 @@ inline Members combine_sets(CollectionReader& in, Args keys, SetOperation operat
     sets.push_back(in.open<ValueType::kSet>(keys.front()));
     keys = keys.subspan(1);
   }
-  for (const std::string_view key : arguments::distinct(keys)) {
+  for (const std::string_view key : arguments::distinct_keys(keys)) {
     sets.push_back(in.open<ValueType::kSet>(key));
   }
   if (operation == SetOperation::kUnion) return union_of(in, std::move(sets));
-  return operation == SetOperation::kDifference ? difference(in, sets)
-                                                : intersection(in, std::move(sets), max_members);
+  return operation == SetOperation::kDifference ? difference_of(in, sets)
+                                                : intersection_of(in, std::move(sets), max_members);
 }
 
 inline Lookup reply_set_operation(const ReadCall& call, resp::Writer& reply,
                                   SetOperation operation) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     const Members members = combine_sets(in, call.args.subspan(1), operation);
     reply.set(members.size());
     for (const std::string& member : members) {
-      if (!in.has_room()) return;
+      if (!in.is_within_memory_limit()) return;
       reply.bulk(member);
     }
   });
@@ -120,37 +120,37 @@ std::uint64_t add_members(Collection& set, const Names& members) {
 
 // Implements SINTERSTORE, SUNIONSTORE and SDIFFSTORE.
 inline void store_set_operation(WriteCall& call, SetOperation operation) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   Members members;
   if (!read_during_write(call, [&](CollectionReader& in) {
         members = combine_sets(in, call.args.subspan(2), operation);
       })) {
     return;
   }
-  ChangedSet set(call, call.args[1], ChangedSet::Replace{});
+  ChangedSet set(call, call.args[1], ChangedSet::ReplaceTag{});
   add_members(*set, members);
   set.save();
   call.reply.integer(static_cast<std::int64_t>(members.size()));
 }
 
 // Removes random members and returns them.
-inline Members pop_random(const WriteCall& call, Collection& set, std::uint64_t count) {
+inline Members pop_random_members(const WriteCall& call, Collection& set, std::uint64_t count) {
   // One lookup by rank costs about as much as iterating over this many members.
-  constexpr std::uint64_t kMembersPerLookup = 32;
+  constexpr std::uint64_t kLookupCostInMembers = 32;
   Members popped;
   const auto take = [&](const Element& element) {
     popped.emplace_back(element.key);
-    return call.keys->rows().count_memory(element.key.size() + 2 * kElementOverheadBytes);
+    return call.keys->rows().charge_memory(element.key.size() + 2 * kElementOverheadBytes);
   };
   if (count == set.size()) {
     set.visit(0, count, Direction::kForward, take);
     set.erase_range(0, count);
     return popped;
   }
-  if (!call.keys->rows().count_memory(count * kElementOverheadBytes)) return popped;
-  RandomNumbers random(call.keys->next_random());
-  const std::vector<std::uint64_t> ranks = random.distinct(count, set.size());
-  if (count > set.size() / kMembersPerLookup) {
+  if (!call.keys->rows().charge_memory(count * kElementOverheadBytes)) return popped;
+  RandomGenerator random(call.keys->next_random());
+  const std::vector<std::uint64_t> ranks = random.sample_distinct(count, set.size());
+  if (count > set.size() / kLookupCostInMembers) {
     auto next = ranks.begin();
     std::uint64_t rank = 0;
     set.visit(0, set.size(), Direction::kForward, [&](const Element& element) {
@@ -169,7 +169,7 @@ inline Members pop_random(const WriteCall& call, Collection& set, std::uint64_t 
 // ---- Reading ------------------------------------------------------------------------------------
 
 inline Lookup smismember(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Collection* set = in.open<ValueType::kSet>(call.args[1]);
     reply.array(call.args.size() - 2);
     for (const std::string_view member : call.args.subspan(2)) {
@@ -179,27 +179,28 @@ inline Lookup smismember(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup smembers(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Collection* set = in.open<ValueType::kSet>(call.args[1]);
     reply.set(set != nullptr ? static_cast<std::size_t>(set->size()) : 0);
     if (set == nullptr) return;
     set->visit(0, set->size(), Direction::kForward, [&](const Element& element) {
       reply.bulk(element.key);
-      return in.has_room();
+      return in.is_within_memory_limit();
     });
   });
 }
 
 inline Lookup srandmember(const ReadCall& call, resp::Writer& reply) {
-  RandomChoice choice;
+  RandomElementsRequest choice;
   if (call.args.size() > 3) {
     reply.error(arguments::kSyntaxError);
     return Lookup::kFound;
   }
   if (!choice.parse(call, reply, {})) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Collection* set = in.open<ValueType::kSet>(call.args[1]);
-    choice.answer(call, reply, in, set, [&](const Element& element) { reply.bulk(element.key); });
+    choice.reply_with_elements(call, reply, in, set,
+                               [&](const Element& element) { reply.bulk(element.key); });
   });
 }
 
@@ -217,7 +218,7 @@ inline Lookup sintercard(const ReadCall& call, resp::Writer& reply) {
   if (!parsed) return Lookup::kFound;
   const auto max_members = parse_cardinality_limit(parsed->options, reply);
   if (!max_members) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     const auto found = combine_sets(in, parsed->keys, SetOperation::kIntersection, *max_members);
     reply.integer(static_cast<std::int64_t>(found.size()));
   });
@@ -226,7 +227,7 @@ inline Lookup sintercard(const ReadCall& call, resp::Writer& reply) {
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void sadd(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedSet set(call, call.args[1]);
   if (set.is_refused()) return;
   const std::uint64_t added = add_members(*set, call.args.subspan(2));
@@ -239,20 +240,20 @@ inline void spop(WriteCall& call) {
   if (call.args.size() > 3) return call.reply.error(arguments::kSyntaxError);
   std::optional<std::int64_t> count = 1;
   if (has_count)
-    count = arguments::parse_at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
-  if (!count || call.checking()) return;
+    count = arguments::parse_integer_at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
+  if (!count || call.is_validating()) return;
   ChangedSet set(call, call.args[1]);
   if (set.is_refused()) return;
   if (!has_count && set->empty()) return call.reply.null();
   const auto popped =
-      pop_random(call, *set, std::min(static_cast<std::uint64_t>(*count), set->size()));
+      pop_random_members(call, *set, std::min(static_cast<std::uint64_t>(*count), set->size()));
   if (has_count) call.reply.set(popped.size());
   for (const std::string& member : popped) call.reply.bulk(member);
   if (!popped.empty()) set.save();
 }
 
 inline void smove(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const std::string_view member = call.args[3];
   ChangedSet from(call, call.args[1]);
   if (from.is_refused()) return;
@@ -272,25 +273,25 @@ inline void smove(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = in_group("set", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("set", std::to_array<Command>({
     {.name = "sadd", .write = &sadd, .arity = -3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members",
      .summary = "Adds members to a set and counts the new ones", .arguments = "key member ..."},
-    {.name = "scard", .read = &reply_size<ValueType::kSet>, .arity = 2, .flags = kReadOnly | kFast,
+    {.name = "scard", .read = &reply_collection_size<ValueType::kSet>, .arity = 2, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Counts the members of a set", .arguments = "key"},
-    {.name = "sdiff", .read = &read_with<reply_set_operation, SetOperation::kDifference>, .arity = -2,
+    {.name = "sdiff", .read = &read_with_constants<reply_set_operation, SetOperation::kDifference>, .arity = -2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Returns the members of the first set that no other set has",
      .arguments = "key ..."},
-    {.name = "sdiffstore", .write = &write_with<store_set_operation, SetOperation::kDifference>, .arity = -3,
+    {.name = "sdiffstore", .write = &write_with_constants<store_set_operation, SetOperation::kDifference>, .arity = -3,
      .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Stores the members of the first set that no other set has",
      .arguments = "destination key ..."},
-    {.name = "sinter", .read = &read_with<reply_set_operation, SetOperation::kIntersection>, .arity = -2,
+    {.name = "sinter", .read = &read_with_constants<reply_set_operation, SetOperation::kIntersection>, .arity = -2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Returns the members that all sets have", .arguments = "key ..."},
@@ -299,7 +300,7 @@ inline constexpr auto kTable = in_group("set", std::to_array<Command>({
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Counts the members that all sets have",
      .arguments = "numkeys key ... [LIMIT limit]"},
-    {.name = "sinterstore", .write = &write_with<store_set_operation, SetOperation::kIntersection>,
+    {.name = "sinterstore", .write = &write_with_constants<store_set_operation, SetOperation::kIntersection>,
      .arity = -3, .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Stores the members that all sets have", .arguments = "destination key ..."},
@@ -333,11 +334,11 @@ inline constexpr auto kTable = in_group("set", std::to_array<Command>({
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
      .summary = "Lists the members of a set in several steps",
      .arguments = "key cursor [MATCH pattern] [COUNT count]"},
-    {.name = "sunion", .read = &read_with<reply_set_operation, SetOperation::kUnion>, .arity = -2,
+    {.name = "sunion", .read = &read_with_constants<reply_set_operation, SetOperation::kUnion>, .arity = -2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Returns the members that any set has", .arguments = "key ..."},
-    {.name = "sunionstore", .write = &write_with<store_set_operation, SetOperation::kUnion>, .arity = -3,
+    {.name = "sunionstore", .write = &write_with_constants<store_set_operation, SetOperation::kUnion>, .arity = -3,
      .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Stores the members that any set has", .arguments = "destination key ..."},

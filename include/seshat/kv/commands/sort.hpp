@@ -54,8 +54,9 @@ inline bool parse_sort_options(Args options, bool may_store, SortQuery& query,
     } else if (equals_ignoring_case(name, "alpha")) {
       query.is_alphabetic = true;
     } else if (equals_ignoring_case(name, "limit") && remaining >= 2) {
-      const auto offset = arguments::integer(reply, options[i + 1]);
-      const auto limit = offset ? arguments::integer(reply, options[i + 2]) : std::nullopt;
+      const auto offset = arguments::parse_integer_or_reply(reply, options[i + 1]);
+      const auto limit =
+          offset ? arguments::parse_integer_or_reply(reply, options[i + 2]) : std::nullopt;
       if (!limit) return false;
       query.offset = *offset;
       query.limit = *limit;
@@ -76,14 +77,14 @@ inline bool parse_sort_options(Args options, bool may_store, SortQuery& query,
 
 // Substitutes `element` into a BY or GET pattern, and returns the string or hash field that the
 // result refers to. Returns nullopt if that value does not exist or its key has the wrong type.
-inline std::optional<std::string> resolve_pattern(CollectionReader& in, std::string_view pattern,
-                                                  std::string_view element) {
+inline std::optional<std::string> lookup_by_pattern(CollectionReader& in, std::string_view pattern,
+                                                    std::string_view element) {
   if (pattern == "#") return std::string(element);
   // The reader `in` keeps the name of every key that it looks up. Count the name towards the
   // command's memory limit.
   if (!in.charge_element(pattern.size() + element.size())) return std::nullopt;
   const std::size_t star = pattern.find('*');
-  if (star == pattern.npos || !in.count_work(pattern.size())) return std::nullopt;
+  if (star == pattern.npos || !in.charge_read_bytes(pattern.size())) return std::nullopt;
   std::string_view suffix = pattern.substr(star + 1);
   const std::size_t arrow = suffix.find("->");
   const bool has_field = arrow != suffix.npos && arrow + 2 < suffix.size();
@@ -93,15 +94,15 @@ inline std::optional<std::string> resolve_pattern(CollectionReader& in, std::str
   key += element;
   key += suffix;
   const auto type = in.type_of(key);
-  if (!has_field) return type && is_string(*type) ? in.text(key) : std::nullopt;
+  if (!has_field) return type && is_string(*type) ? in.read_string(key) : std::nullopt;
   Hash* hash = type == ValueType::kHash ? in.open<ValueType::kHash>(key) : nullptr;
   if (hash == nullptr || !hash->find(field).found) return std::nullopt;
   return std::string(hash->value());
 }
 
 // Returns the elements of the list, set or sorted set `key`, as the input of SORT.
-inline std::vector<std::string> elements_of(CollectionReader& in, std::string_view key,
-                                            bool is_descending) {
+inline std::vector<std::string> read_elements_to_sort(CollectionReader& in, std::string_view key,
+                                                      bool is_descending) {
   std::vector<std::string> elements;
   const std::optional<ValueType> type = in.type_of(key);
   if (!type) return elements;
@@ -130,13 +131,15 @@ inline std::vector<std::string> elements_of(CollectionReader& in, std::string_vi
 // An element with its sort key.
 struct SortItem {
   std::string element;
-  double number = 0;                     // sort key for a numeric sort
-  std::optional<std::string> text = {};  // sort key for ALPHA; nullopt if BY finds no value
+  double numeric_key = 0;  // sort key for a numeric sort
+  std::optional<std::string> alphabetic_key =
+      {};  // sort key for ALPHA; nullopt if BY finds no value
 };
 
 inline bool sorts_before(const SortQuery& query, const SortItem& a, const SortItem& b) {
-  if (query.is_alphabetic) return a.text < b.text;  // a missing BY value sorts first
-  return a.number != b.number ? a.number < b.number : a.element < b.element;
+  if (query.is_alphabetic)
+    return a.alphabetic_key < b.alphabetic_key;  // a missing BY value sorts first
+  return a.numeric_key != b.numeric_key ? a.numeric_key < b.numeric_key : a.element < b.element;
 }
 
 // Sorts `elements` as `query` specifies. Returns false if a numeric sort meets a non-numeric value.
@@ -145,15 +148,16 @@ inline bool sort_elements(CollectionReader& in, const SortQuery& query,
   std::vector<SortItem> sorted;
   sorted.reserve(elements.size());
   for (std::string& element : elements) {
-    if (!in.has_room()) return true;  // over the memory limit: the result will be discarded
+    if (!in.is_within_memory_limit())
+      return true;  // over the memory limit: the result will be discarded
     SortItem item{std::move(element)};
-    item.text = query.by_pattern ? resolve_pattern(in, *query.by_pattern, item.element)
-                                 : std::optional(item.element);
-    if (item.text && !in.charge_element(item.text->size())) return true;
-    if (!query.is_alphabetic && item.text) {
-      const auto number = sorted_set_commands::parse_lenient_double(*item.text);
+    item.alphabetic_key = query.by_pattern ? lookup_by_pattern(in, *query.by_pattern, item.element)
+                                           : std::optional(item.element);
+    if (item.alphabetic_key && !in.charge_element(item.alphabetic_key->size())) return true;
+    if (!query.is_alphabetic && item.alphabetic_key) {
+      const auto number = sorted_set_commands::parse_lenient_double(*item.alphabetic_key);
       if (!number) return false;
-      item.number = *number;
+      item.numeric_key = *number;
     }
     sorted.push_back(std::move(item));
   }
@@ -167,10 +171,10 @@ inline bool sort_elements(CollectionReader& in, const SortQuery& query,
 
 // Runs a SORT query. Returns the sorted elements within LIMIT, or the values of their GET patterns.
 // Returns nullopt after an error reply, or if the memory limit is exceeded.
-inline std::optional<std::vector<std::optional<std::string>>> run_query(CollectionReader& in,
-                                                                        std::string_view key,
-                                                                        SortQuery query,
-                                                                        resp::Writer& reply) {
+inline std::optional<std::vector<std::optional<std::string>>> run_sort_query(CollectionReader& in,
+                                                                             std::string_view key,
+                                                                             SortQuery query,
+                                                                             resp::Writer& reply) {
   // A set has no order of its own, so sort it alphabetically even if BY disables sorting.
   // Redis also sorts sets in scripts and with STORE; elsewhere its order is unspecified.
   if (query.skips_sorting() && in.type_of(key) == ValueType::kSet) {
@@ -178,7 +182,7 @@ inline std::optional<std::vector<std::optional<std::string>>> run_query(Collecti
     query.is_alphabetic = true;
   }
   std::vector<std::string> elements =
-      elements_of(in, key, query.is_descending && query.skips_sorting());
+      read_elements_to_sort(in, key, query.is_descending && query.skips_sorting());
   if (!query.skips_sorting() && !sort_elements(in, query, elements)) {
     reply.error("ERR One or more scores can't be converted into double");
     return std::nullopt;
@@ -190,7 +194,7 @@ inline std::optional<std::vector<std::optional<std::string>>> run_query(Collecti
   for (std::int64_t i = first; i < first + count; ++i) {
     std::string& element = elements[static_cast<std::size_t>(i)];
     for (const std::string_view pattern : query.get_patterns) {
-      found.push_back(resolve_pattern(in, pattern, element));
+      found.push_back(lookup_by_pattern(in, pattern, element));
       if (!in.charge_element(found.back() ? found.back()->size() : 0)) return std::nullopt;
     }
     if (query.get_patterns.empty()) found.emplace_back(std::move(element));
@@ -207,22 +211,24 @@ inline void reply_sorted_values(resp::Writer& reply,
 inline Lookup sort_ro(const ReadCall& call, resp::Writer& reply) {
   SortQuery query;
   if (!parse_sort_options(call.args.subspan(2), false, query, reply)) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
-    const auto found = run_query(in, call.args[1], query, reply);
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
+    const auto found = run_sort_query(in, call.args[1], query, reply);
     if (found) reply_sorted_values(reply, *found);
   });
 }
 
 inline void sort(WriteCall& call) {
   SortQuery query;
-  if (!parse_sort_options(call.args.subspan(2), true, query, call.reply) || call.checking()) return;
+  if (!parse_sort_options(call.args.subspan(2), true, query, call.reply) || call.is_validating())
+    return;
   std::optional<std::vector<std::optional<std::string>>> found;
-  const bool read_ok = read_during_write(
-      call, [&](CollectionReader& in) { found = run_query(in, call.args[1], query, call.reply); });
+  const bool read_ok = read_during_write(call, [&](CollectionReader& in) {
+    found = run_sort_query(in, call.args[1], query, call.reply);
+  });
   if (!read_ok || !found) return;
   if (!query.destination_key) return reply_sorted_values(call.reply, *found);
   using ChangedList = ChangedValue<ValueType::kList>;
-  ChangedList list(call, *query.destination_key, ChangedList::Replace{});
+  ChangedList list(call, *query.destination_key, ChangedList::ReplaceTag{});
   std::vector<std::string_view> values;
   values.reserve(found->size());
   for (const auto& item : *found) values.push_back(item ? std::string_view(*item) : "");
@@ -234,19 +240,19 @@ inline void sort(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = in_group("generic", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("generic", std::to_array<Command>({
     {.name = "sort", .write = &sort, .arity = -2, .flags = kWrite | kDangerous | kDenyOom,
      .keys = {1, 1, 1, "RO access", 0, 0, 2}, .since = "1.0.0",
      .complexity = "O(N log N) where N is the number of elements",
      .summary = "Sorts the elements of a list, set or sorted set",
      .arguments = "key [BY pattern] [LIMIT offset_count: offset count] [(GET pattern) ...] [order: "
-         "ASC | DESC] [sorting='ALPHA'] [STORE destination]", .reach = Reach::kPatterns},
+         "ASC | DESC] [sorting='ALPHA'] [STORE destination]", .access_scope = AccessScope::kPatterns},
     {.name = "sort_ro", .read = &sort_ro, .arity = -2,
      .flags = kReadOnly | kDangerous | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "7.0.0", .complexity = "O(N log N) where N is the number of elements",
      .summary = "Sorts the elements of a list, set or sorted set",
      .arguments = "key [BY pattern] [LIMIT offset_count: offset count] [(GET pattern) ...] [order: "
-         "ASC | DESC] [sorting='ALPHA']", .reach = Reach::kPatterns},
+         "ASC | DESC] [sorting='ALPHA']", .access_scope = AccessScope::kPatterns},
 }));
 // clang-format on
 

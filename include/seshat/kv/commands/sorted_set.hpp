@@ -66,7 +66,7 @@ inline std::optional<double> parse_lenient_double(std::string_view text) {
     text.remove_prefix(1);
   }
   if (text.empty()) return 0;
-  if (const auto number = arguments::number(text)) return number;
+  if (const auto number = arguments::parse_double(text)) return number;
   const bool negative = text.front() == '-';
   if (negative || text.front() == '+') text.remove_prefix(1);
   double number = 0;
@@ -103,8 +103,8 @@ inline bool parse_lex_bound(std::string_view text, RangeBound& bound) {
 inline bool parse_bounds(std::string_view min, std::string_view max, RangeQuery& query,
                          resp::Writer& reply) {
   if (query.range_kind == RangeKind::kRank) {
-    const auto first = arguments::integer(reply, min);
-    const auto last = first ? arguments::integer(reply, max) : std::nullopt;
+    const auto first = arguments::parse_integer_or_reply(reply, min);
+    const auto last = first ? arguments::parse_integer_or_reply(reply, max) : std::nullopt;
     if (!last) return false;
     query.first = *first;
     query.last = *last;
@@ -132,8 +132,9 @@ inline bool parse_range_options(Args options, ImpliedRangeOptions implied, Range
     if (!implied.stores_result && equals_ignoring_case(name, "withscores")) {
       query.with_scores = true;
     } else if (equals_ignoring_case(name, "limit") && i + 2 < options.size()) {
-      const auto offset = arguments::integer(reply, options[i + 1]);
-      const auto limit = offset ? arguments::integer(reply, options[i + 2]) : std::nullopt;
+      const auto offset = arguments::parse_integer_or_reply(reply, options[i + 1]);
+      const auto limit =
+          offset ? arguments::parse_integer_or_reply(reply, options[i + 2]) : std::nullopt;
       if (!limit) return false;
       query.offset = *offset;
       query.limit = *limit;
@@ -156,8 +157,8 @@ inline bool parse_range_options(Args options, ImpliedRangeOptions implied, Range
 
 // Parses the two bounds and the options of a ZRANGE-like command.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<RangeQuery> parse_range(Args args, const ImpliedRangeOptions& implied,
-                                             resp::Writer& reply) {
+inline std::optional<RangeQuery> parse_range_query(Args args, const ImpliedRangeOptions& implied,
+                                                   resp::Writer& reply) {
   RangeQuery query;
   if (!parse_range_options(args.subspan(2), implied, query, reply)) return std::nullopt;
   if (query.limit != -1 && query.range_kind == RangeKind::kRank) {
@@ -200,10 +201,10 @@ inline std::uint64_t rank_of_lex_bound(SortedSet& set, const RangeBound& bound, 
 
 // Returns the range of ranks that `query` selects.
 // Ranks count from the lowest score, even with REV.
-inline arguments::Range ranks_of(SortedSet& set, const RangeQuery& query) {
-  arguments::Range range;
+inline arguments::IndexRange rank_range_of(SortedSet& set, const RangeQuery& query) {
+  arguments::IndexRange range;
   if (query.range_kind == RangeKind::kRank) {
-    range = arguments::range_of(query.first, query.last, set.size());
+    range = arguments::resolve_index_range(query.first, query.last, set.size());
     if (query.is_reverse) range.first = set.size() - range.first - range.count;
     return range;
   }
@@ -243,17 +244,17 @@ inline void reply_member(resp::Writer& reply, std::string_view member, double sc
 // Answers ZRANGE and its variants. `implied` holds the options that the command's name implies.
 inline Lookup reply_range(const ReadCall& call, resp::Writer& reply,
                           const ImpliedRangeOptions& implied) {
-  const auto query = parse_range(call.args.subspan(2), implied, reply);
+  const auto query = parse_range_query(call.args.subspan(2), implied, reply);
   if (!query) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
     if (set == nullptr) return reply.array(0);
-    const arguments::Range range = ranks_of(*set, *query);
+    const arguments::IndexRange range = rank_range_of(*set, *query);
     begin_members_reply(reply, range.count, query->with_scores);
     set->visit(range.first, range.count, direction_of(query->is_reverse),
                [&](std::string_view member, double score) {
                  reply_member(reply, member, score, query->with_scores);
-                 return in.has_room();
+                 return in.is_within_memory_limit();
                });
   });
 }
@@ -269,9 +270,9 @@ inline Lookup reply_range_count(const ReadCall& call, resp::Writer& reply, Range
   RangeQuery query;
   query.range_kind = range_kind;
   if (!parse_bounds(call.args[2], call.args[3], query, reply)) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
-    reply.integer(set != nullptr ? static_cast<std::int64_t>(ranks_of(*set, query).count) : 0);
+    reply.integer(set != nullptr ? static_cast<std::int64_t>(rank_range_of(*set, query).count) : 0);
   });
 }
 
@@ -279,10 +280,10 @@ inline Lookup reply_range_count(const ReadCall& call, resp::Writer& reply, Range
 inline void remove_range(WriteCall& call, RangeKind range_kind) {
   RangeQuery query;
   query.range_kind = range_kind;
-  if (!parse_bounds(call.args[2], call.args[3], query, call.reply) || call.checking()) return;
+  if (!parse_bounds(call.args[2], call.args[3], query, call.reply) || call.is_validating()) return;
   ChangedSortedSet set(call, call.args[1]);
   if (set.is_refused()) return;
-  const arguments::Range range = ranks_of(*set, query);
+  const arguments::IndexRange range = rank_range_of(*set, query);
   set->erase_range(range.first, range.count);
   if (range.count > 0) set.save();
   call.reply.integer(static_cast<std::int64_t>(range.count));
@@ -294,13 +295,13 @@ inline void remove_range(WriteCall& call, RangeKind range_kind) {
 inline Lookup reply_rank(const ReadCall& call, resp::Writer& reply, Direction from) {
   const bool is_reverse = from == Direction::kBackward;
   const bool with_score = call.args.size() == 4;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     if (call.args.size() > 4)
-      return reply.error(wrong_arity_text(is_reverse ? "zrevrank" : "zrank"));
+      return reply.error(wrong_arity_error(is_reverse ? "zrevrank" : "zrank"));
     if (with_score && !equals_ignoring_case(call.args[3], "withscore"))
       return reply.error(arguments::kSyntaxError);
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
-    const auto found = set != nullptr ? set->rank(call.args[2]) : std::nullopt;
+    const auto found = set != nullptr ? set->rank_and_score(call.args[2]) : std::nullopt;
     if (!found) return with_score ? reply.null_array() : reply.null();
     if (with_score) reply.array(2);
     reply.integer(is_reverse ? set->size() - 1 - found->rank : found->rank);
@@ -321,7 +322,7 @@ struct ZaddOptions {
 
 // Parses the options of ZADD or GEOADD and returns the index of the first argument after them.
 // GEOADD accepts only NX, XX and CH.
-inline std::size_t parse_add_options(Args args, ZaddOptions& options, bool is_geoadd = false) {
+inline std::size_t parse_zadd_options(Args args, ZaddOptions& options, bool is_geoadd = false) {
   std::size_t at = 2;
   for (; at < args.size(); ++at) {
     if (equals_ignoring_case(args[at], "nx")) {
@@ -344,7 +345,7 @@ inline std::size_t parse_add_options(Args args, ZaddOptions& options, bool is_ge
 }
 
 // Returns the error message for incompatible ZADD options, or "" if they are compatible.
-inline std::string_view add_options_error(const ZaddOptions& options, std::size_t pairs) {
+inline std::string_view zadd_options_error(const ZaddOptions& options, std::size_t pairs) {
   if (options.nx && options.xx) {
     return "ERR XX and NX options at the same time are not compatible";
   }
@@ -367,9 +368,9 @@ struct ZaddOutcome {
 
 // Adds or updates one member as `options` allow. If `new_members` is not null, a new member is only
 // appended to that vector, and the caller inserts it later with SortedSet::add_all().
-inline ZaddOutcome add_member(SortedSet& set, std::string_view member, double score,
-                              const ZaddOptions& options,
-                              std::vector<SortedSet::ScoredMember>* new_members) {
+inline ZaddOutcome add_or_update_member(SortedSet& set, std::string_view member, double score,
+                                        const ZaddOptions& options,
+                                        std::vector<SortedSet::ScoredMember>* new_members) {
   const std::optional<double> old_score = set.score(member);
   if (old_score ? options.nx : options.xx) return {};
   if (old_score && options.increments_score) score += *old_score;
@@ -406,8 +407,8 @@ inline void add_members_and_reply(WriteCall& call, Args pairs, const std::vector
   std::vector<SortedSet::ScoredMember> new_members;
   const bool adds_in_bulk = should_add_in_bulk(pairs);
   for (std::size_t i = 0; i < scores.size(); ++i) {
-    last_outcome = add_member(*set, pairs[2 * i + 1], scores[i], options,
-                              adds_in_bulk ? &new_members : nullptr);
+    last_outcome = add_or_update_member(*set, pairs[2 * i + 1], scores[i], options,
+                                        adds_in_bulk ? &new_members : nullptr);
     if (last_outcome.is_nan) return call.reply.error("ERR resulting score is not a number (NaN)");
     added += last_outcome.is_new ? 1 : 0;
     changed += last_outcome.is_changed ? 1 : 0;
@@ -427,30 +428,30 @@ inline void add_members_and_reply(WriteCall& call, Args pairs, const std::vector
 
 // Removes and returns up to `count` members: the lowest-scored if `is_min`, else the
 // highest-scored.
-inline std::vector<ScoredMember> pop_from(const WriteCall& call, SortedSet& set, bool is_min,
-                                          std::uint64_t count) {
+inline std::vector<ScoredMember> pop_members(const WriteCall& call, SortedSet& set, bool is_min,
+                                             std::uint64_t count) {
   std::vector<ScoredMember> popped;
   count = std::min(count, set.size());
   const std::uint64_t first = is_min ? 0 : set.size() - count;
   set.visit(first, count, direction_of(!is_min), [&](std::string_view member, double score) {
     popped.push_back({std::string(member), score});
-    return call.keys->rows().count_memory(member.size() + 2 * kElementOverheadBytes);
+    return call.keys->rows().charge_memory(member.size() + 2 * kElementOverheadBytes);
   });
   set.erase_range(first, count);
   return popped;
 }
 
 // Implements ZPOPMIN and ZPOPMAX.
-inline void pop(WriteCall& call, bool is_min) {
+inline void pop_members_and_reply(WriteCall& call, bool is_min) {
   if (call.args.size() > 3) return call.reply.error(arguments::kSyntaxError);
   const bool has_count = call.args.size() == 3;
   std::optional<std::int64_t> count = 1;
   if (has_count)
-    count = arguments::parse_at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
-  if (!count || call.checking()) return;
+    count = arguments::parse_integer_at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
+  if (!count || call.is_validating()) return;
   ChangedSortedSet set(call, call.args[1]);
   if (set.is_refused()) return;
-  const auto popped = pop_from(call, *set, is_min, static_cast<std::uint64_t>(*count));
+  const auto popped = pop_members(call, *set, is_min, static_cast<std::uint64_t>(*count));
   if (!popped.empty()) set.save();
   // Without a count argument, the reply is a flat [member, score] array, even in RESP3.
   if (has_count) {
@@ -469,8 +470,9 @@ inline void pop(WriteCall& call, bool is_min) {
 }
 
 // Replaces the value of `key` with a sorted set of `members`, and replies with the set's size.
-inline void store(WriteCall& call, std::string_view key, const std::vector<ScoredMember>& members) {
-  ChangedSortedSet set(call, key, ChangedSortedSet::Replace{});
+inline void store_members_and_reply(WriteCall& call, std::string_view key,
+                                    const std::vector<ScoredMember>& members) {
+  ChangedSortedSet set(call, key, ChangedSortedSet::ReplaceTag{});
   std::vector<SortedSet::ScoredMember> added;
   added.reserve(members.size());
   for (const ScoredMember& item : members) added.push_back({item.member, item.score});
@@ -483,13 +485,13 @@ inline void store(WriteCall& call, std::string_view key, const std::vector<Score
 // is the command name for ZMPOP and the timeout for BZMPOP.
 inline void pop_first_non_empty(WriteCall& call, Args args) {
   const auto parsed = parse_pop_arguments(args, "min", "max", call.reply);
-  if (!parsed || call.checking()) return;
+  if (!parsed || call.is_validating()) return;
   for (const std::string_view key : parsed->keys) {
-    if (call.skips_wrong_type(key, ValueType::kSortedSet)) continue;
+    if (call.should_skip_wrong_type(key, ValueType::kSortedSet)) continue;
     ChangedSortedSet set(call, key);
     if (set.is_refused()) return;
     if (!set.existed()) continue;
-    const auto popped = pop_from(call, *set, parsed->is_first, parsed->count);
+    const auto popped = pop_members(call, *set, parsed->pops_from_front, parsed->count);
     set.save();
     call.reply.array(2);
     call.reply.bulk(key);
@@ -507,7 +509,7 @@ inline void pop_first_non_empty(WriteCall& call, Args args) {
 // ---- Reading ------------------------------------------------------------------------------------
 
 inline Lookup zscore(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
     const auto score = set != nullptr ? set->score(call.args[2]) : std::nullopt;
     score ? reply.double_number(*score) : reply.null();
@@ -515,7 +517,7 @@ inline Lookup zscore(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup zmscore(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
     reply.array(call.args.size() - 2);
     for (const std::string_view member : call.args.subspan(2)) {
@@ -530,15 +532,16 @@ inline Lookup zrange(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup zrandmember(const ReadCall& call, resp::Writer& reply) {
-  RandomChoice choice;
+  RandomElementsRequest choice;
   if (!choice.parse(call, reply, "withscores")) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
-    choice.answer(call, reply, in, set != nullptr ? &set->collection() : nullptr,
-                  [&](const Element& element) {
-                    reply.bulk(SortedSet::member_of(element));
-                    if (choice.with_values) reply.double_number(SortedSet::score_of(element));
-                  });
+    choice.reply_with_elements(call, reply, in, set != nullptr ? &set->collection() : nullptr,
+                               [&](const Element& element) {
+                                 reply.bulk(SortedSet::member_of(element));
+                                 if (choice.with_values)
+                                   reply.double_number(SortedSet::score_of(element));
+                               });
   });
 }
 
@@ -557,30 +560,30 @@ inline Lookup zscan(const ReadCall& call, resp::Writer& reply) {
 
 inline void zadd(WriteCall& call) {
   ZaddOptions options;
-  const Args pairs = call.args.subspan(parse_add_options(call.args, options));
+  const Args pairs = call.args.subspan(parse_zadd_options(call.args, options));
   if (pairs.empty() || pairs.size() % 2 != 0) return call.reply.error(arguments::kSyntaxError);
-  const std::string_view problem = add_options_error(options, pairs.size() / 2);
+  const std::string_view problem = zadd_options_error(options, pairs.size() / 2);
   if (!problem.empty()) return call.reply.error(problem);
   std::vector<double> scores;
   for (std::size_t i = 0; i < pairs.size(); i += 2) {
-    const auto score = arguments::number(pairs[i]);
+    const auto score = arguments::parse_double(pairs[i]);
     if (!score) return call.reply.error(arguments::kNotAFloat);
     scores.push_back(*score);
   }
-  if (!call.checking()) add_members_and_reply(call, pairs, scores, options);
+  if (!call.is_validating()) add_members_and_reply(call, pairs, scores, options);
 }
 
 inline void zincrby(WriteCall& call) {
-  const auto increment = arguments::number(call.args[2]);
+  const auto increment = arguments::parse_double(call.args[2]);
   if (!increment) return call.reply.error(arguments::kNotAFloat);
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ZaddOptions options;
   options.increments_score = true;
   add_members_and_reply(call, call.args.subspan(2), {*increment}, options);
 }
 
 inline void zrem(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedSortedSet set(call, call.args[1]);
   if (set.is_refused()) return;
   std::int64_t removed = 0;
@@ -589,44 +592,44 @@ inline void zrem(WriteCall& call) {
   call.reply.integer(removed);
 }
 
-inline void zpopmin(WriteCall& call) { pop(call, true); }
-inline void zpopmax(WriteCall& call) { pop(call, false); }
+inline void zpopmin(WriteCall& call) { pop_members_and_reply(call, true); }
+inline void zpopmax(WriteCall& call) { pop_members_and_reply(call, false); }
 
 inline void zmpop(WriteCall& call) { pop_first_non_empty(call, call.args); }
 
 inline void zrangestore(WriteCall& call) {
   ImpliedRangeOptions implied;
   implied.stores_result = true;
-  const auto query = parse_range(call.args.subspan(3), implied, call.reply);
-  if (!query || call.checking()) return;
+  const auto query = parse_range_query(call.args.subspan(3), implied, call.reply);
+  if (!query || call.is_validating()) return;
   std::vector<ScoredMember> found;
   const bool read_ok = read_during_write(call, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[2]);
     if (set == nullptr) return;
-    const arguments::Range range = ranks_of(*set, *query);
+    const arguments::IndexRange range = rank_range_of(*set, *query);
     set->visit(range.first, range.count, Direction::kForward,
                [&](std::string_view member, double score) {
                  found.push_back({std::string(member), score});
                  return in.charge_element(member.size());
                });
   });
-  if (read_ok) store(call, call.args[1], found);
+  if (read_ok) store_members_and_reply(call, call.args[1], found);
 }
 
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("sorted-set", std::to_array<Command>({
     {.name = "zadd", .write = &zadd, .arity = -4, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "1.2.0",
      .complexity = "O(log N) for each member, where N is the size of the set",
      .summary = "Adds members to a sorted set or changes their scores",
      .arguments = "key [condition@3.0.2: NX | XX] [comparison@6.2.0: GT | LT] [change='CH'@3.0.2] "
          "[increment='INCR'@3.0.2] (score_member: score=double member) ..."},
-    {.name = "zcard", .read = &reply_size<ValueType::kSortedSet>, .arity = 2,
+    {.name = "zcard", .read = &reply_collection_size<ValueType::kSortedSet>, .arity = 2,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"}, .since = "1.2.0", .complexity = "O(1)",
      .summary = "Counts the members of a sorted set", .arguments = "key"},
-    {.name = "zcount", .read = &read_with<reply_range_count, RangeKind::kScore>, .arity = 4,
+    {.name = "zcount", .read = &read_with_constants<reply_range_count, RangeKind::kScore>, .arity = 4,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Counts the members with scores in a range",
@@ -635,7 +638,7 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
      .keys = {1, 1, 1, "RW access update"}, .since = "1.2.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Adds to the score of a member", .arguments = "key increment member"},
-    {.name = "zlexcount", .read = &read_with<reply_range_count, RangeKind::kLex>, .arity = 4,
+    {.name = "zlexcount", .read = &read_with_constants<reply_range_count, RangeKind::kLex>, .arity = 4,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.8.9",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Counts the members in a range of names", .arguments = "key min max"},
@@ -653,43 +656,43 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
      .keys = {1, 1, 1, "RW access delete"}, .since = "5.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes the members with the highest scores and returns them",
-     .arguments = "key [count]", .resp2 = Resp2Form::kFlatPairs},
+     .arguments = "key [count]", .resp2 = Resp2Conversion::kFlatPairs},
     {.name = "zpopmin", .write = &zpopmin, .arity = -2, .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW access delete"}, .since = "5.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes the members with the lowest scores and returns them",
-     .arguments = "key [count]", .resp2 = Resp2Form::kFlatPairs},
+     .arguments = "key [count]", .resp2 = Resp2Conversion::kFlatPairs},
     {.name = "zrandmember", .read = &zrandmember, .arity = -2, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "6.2.0",
      .complexity = "O(N log M) where N is the number of members returned and M the size of the set",
      .summary = "Returns random members of a sorted set",
-     .arguments = "key [options: count [WITHSCORES]]", .resp2 = Resp2Form::kFlatPairs},
+     .arguments = "key [options: count [WITHSCORES]]", .resp2 = Resp2Conversion::kFlatPairs},
     {.name = "zrange", .read = &zrange, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of ranks, scores or names",
      .arguments = "key start=string stop=string [sortby@6.2.0: BYSCORE | BYLEX] [REV@6.2.0] "
-         "[LIMIT@6.2.0 offset_count: offset count] [WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zrangebylex", .read = &read_with<reply_legacy_range, RangeKind::kLex, Direction::kForward>,
+         "[LIMIT@6.2.0 offset_count: offset count] [WITHSCORES]", .resp2 = Resp2Conversion::kFlatPairs},
+    {.name = "zrangebylex", .read = &read_with_constants<reply_legacy_range, RangeKind::kLex, Direction::kForward>,
      .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "2.8.9",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of names",
      .arguments = "key min max [LIMIT offset_count: offset count]"},
-    {.name = "zrangebyscore", .read = &read_with<reply_legacy_range, RangeKind::kScore,
+    {.name = "zrangebyscore", .read = &read_with_constants<reply_legacy_range, RangeKind::kScore,
      Direction::kForward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.5",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members with scores in a range",
      .arguments = "key min=double max=double [WITHSCORES@2.0.0] [LIMIT offset_count: offset count]",
-     .resp2 = Resp2Form::kFlatPairs},
+     .resp2 = Resp2Conversion::kFlatPairs},
     {.name = "zrangestore", .write = &zrangestore, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {1, 2, 1, "OW update"}, .since = "6.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Stores members in a range of ranks, scores or names",
      .arguments = "dst=key src=key min max [sortby: BYSCORE | BYLEX] [REV] [LIMIT offset_count: "
          "offset count]"},
-    {.name = "zrank", .read = &read_with<reply_rank, Direction::kForward>, .arity = -3,
+    {.name = "zrank", .read = &read_with_constants<reply_rank, Direction::kForward>, .arity = -3,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Returns the rank of a member, from the lowest score",
@@ -698,38 +701,38 @@ inline constexpr auto kTable = in_group("sorted-set", std::to_array<Command>({
      .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members from a sorted set", .arguments = "key member ..."},
-    {.name = "zremrangebylex", .write = &write_with<remove_range, RangeKind::kLex>, .arity = 4,
+    {.name = "zremrangebylex", .write = &write_with_constants<remove_range, RangeKind::kLex>, .arity = 4,
      .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "2.8.9",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members in a range of names", .arguments = "key min max"},
-    {.name = "zremrangebyrank", .write = &write_with<remove_range, RangeKind::kRank>, .arity = 4,
+    {.name = "zremrangebyrank", .write = &write_with_constants<remove_range, RangeKind::kRank>, .arity = 4,
      .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "2.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members in a range of ranks", .arguments = "key start stop"},
-    {.name = "zremrangebyscore", .write = &write_with<remove_range, RangeKind::kScore>, .arity = 4,
+    {.name = "zremrangebyscore", .write = &write_with_constants<remove_range, RangeKind::kScore>, .arity = 4,
      .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members with scores in a range", .arguments = "key min=double max=double"},
-    {.name = "zrevrange", .read = &read_with<reply_legacy_range, RangeKind::kRank, Direction::kBackward>,
+    {.name = "zrevrange", .read = &read_with_constants<reply_legacy_range, RangeKind::kRank, Direction::kBackward>,
      .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "1.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of ranks, from the highest score",
-     .arguments = "key start stop [WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zrevrangebylex", .read = &read_with<reply_legacy_range, RangeKind::kLex,
+     .arguments = "key start stop [WITHSCORES]", .resp2 = Resp2Conversion::kFlatPairs},
+    {.name = "zrevrangebylex", .read = &read_with_constants<reply_legacy_range, RangeKind::kLex,
      Direction::kBackward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.9",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of names, in reverse order",
      .arguments = "key max min [LIMIT offset_count: offset count]"},
-    {.name = "zrevrangebyscore", .read = &read_with<reply_legacy_range, RangeKind::kScore,
+    {.name = "zrevrangebyscore", .read = &read_with_constants<reply_legacy_range, RangeKind::kScore,
      Direction::kBackward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members with scores in a range, from the highest score",
      .arguments = "key max=double min=double [WITHSCORES] [LIMIT offset_count: offset count]",
-     .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zrevrank", .read = &read_with<reply_rank, Direction::kBackward>, .arity = -3,
+     .resp2 = Resp2Conversion::kFlatPairs},
+    {.name = "zrevrank", .read = &read_with_constants<reply_rank, Direction::kBackward>, .arity = -3,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Returns the rank of a member, from the highest score",

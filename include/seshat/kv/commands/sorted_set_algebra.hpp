@@ -51,7 +51,7 @@ inline std::optional<Aggregate> parse_aggregate(std::string_view name) {
 // Parses the values of WEIGHTS into `query`. On failure, writes an error reply and returns false.
 inline bool parse_weights(Args texts, SetOperationQuery& query, resp::Writer& reply) {
   for (std::size_t i = 0; i < texts.size(); ++i) {
-    const auto weight = arguments::number(texts[i]);
+    const auto weight = arguments::parse_double(texts[i]);
     if (!weight) {
       reply.error("ERR weight value is not a float");
       return false;
@@ -63,8 +63,8 @@ inline bool parse_weights(Args texts, SetOperationQuery& query, resp::Writer& re
 
 // Parses the options WEIGHTS, AGGREGATE and WITHSCORES into `query`. On failure, writes an error
 // reply and returns false.
-inline bool parse_combine_options(Args options, bool stores_result, SetOperationQuery& query,
-                                  resp::Writer& reply) {
+inline bool parse_set_operation_options(Args options, bool stores_result, SetOperationQuery& query,
+                                        resp::Writer& reply) {
   const bool is_weighted = query.operation != SetOperation::kDifference;
   const std::size_t keys = query.keys.size();
   while (!options.empty()) {
@@ -91,9 +91,9 @@ inline bool parse_combine_options(Args options, bool stores_result, SetOperation
 
 // Parses `numkeys key ...` into `query` and sets `options` to the remaining arguments.
 // On failure, writes an error reply and returns false.
-inline bool parse_keys(Args args, std::string_view name, SetOperationQuery& query, Args& options,
-                       resp::Writer& reply) {
-  const auto count = arguments::integer(reply, args[0]);
+inline bool parse_input_keys(Args args, std::string_view name, SetOperationQuery& query,
+                             Args& options, resp::Writer& reply) {
+  const auto count = arguments::parse_integer_or_reply(reply, args[0]);
   if (!count) return false;
   if (*count < 1) {
     reply.error("ERR at least 1 input key is needed for '" + to_lower(name) + "' command");
@@ -113,7 +113,7 @@ inline bool parse_keys(Args args, std::string_view name, SetOperationQuery& quer
 
 // One input of ZUNION, ZINTER or ZDIFF: a set or a sorted set.
 // Both pointers are null if the key does not exist.
-struct Source {
+struct InputSet {
   Collection* set = nullptr;
   SortedSet* sorted_set = nullptr;
   double weight = 1;
@@ -126,10 +126,10 @@ struct Source {
     if (sorted_set != nullptr) return sorted_set->score(member);
     return set != nullptr && set->find(member).found ? std::optional(1.0) : std::nullopt;
   }
-  // Calls visit(member, score) for each member. A large set is visited in hash order, which makes
+  // Calls visit_members(member, score) for each member. A large set is visited in hash order, which makes
   // it fast to look up its members in the other input sets.
   template <class Visit>
-  void visit(Visit visit) const {
+  void visit_members(Visit visit) const {
     if (sorted_set != nullptr) sorted_set->visit_unordered(visit);
     if (set == nullptr) return;
     set->visit(0, set->size(), Direction::kForward,
@@ -152,8 +152,8 @@ inline double aggregate_scores(Aggregate operation, double total, double value) 
 // Opens the input sets and returns them smallest first (for ZDIFF: in argument order).
 // The order affects the floating-point rounding of summed scores.
 // A key that is repeated with the same weight is skipped, unless scores are summed.
-inline std::vector<Source> open_sources(CollectionReader& in, const SetOperationQuery& query) {
-  std::vector<Source> sources;
+inline std::vector<InputSet> open_input_sets(CollectionReader& in, const SetOperationQuery& query) {
+  std::vector<InputSet> sources;
   const bool is_difference = query.operation == SetOperation::kDifference;
   const bool sums_scores = !is_difference && query.aggregate == Aggregate::kSum;
   std::set<std::pair<std::string_view, double>> seen;
@@ -161,7 +161,7 @@ inline std::vector<Source> open_sources(CollectionReader& in, const SetOperation
     const bool is_minuend = is_difference && i == 0;
     const bool is_new = is_minuend || seen.emplace(query.keys[i], query.weights[i]).second;
     if (!is_new && !sums_scores) continue;
-    Source source;
+    InputSet source;
     source.weight = query.weights[i];
     if (in.type_of(query.keys[i]) == ValueType::kSet) {
       source.set = in.open<ValueType::kSet>(query.keys[i]);
@@ -170,21 +170,22 @@ inline std::vector<Source> open_sources(CollectionReader& in, const SetOperation
     }
     sources.push_back(source);
   }
-  if (!is_difference) std::ranges::stable_sort(sources, {}, &Source::size);
+  if (!is_difference) std::ranges::stable_sort(sources, {}, &InputSet::size);
   return sources;
 }
 
 // ---- Combining
 
-inline std::vector<ScoredMember> union_of(CollectionReader& in, const std::vector<Source>& sources,
+inline std::vector<ScoredMember> union_of(CollectionReader& in,
+                                          const std::vector<InputSet>& sources,
                                           Aggregate operation) {
   std::vector<ScoredMember> members;
   // Maps each member to its index in `members`. The map is never iterated, so its order cannot
   // affect the result.
   HashMap<std::string, std::size_t> member_indexes;
-  for (const Source& source : sources) {
-    if (!in.has_room()) break;
-    source.visit([&](std::string_view member, double score) {
+  for (const InputSet& source : sources) {
+    if (!in.is_within_memory_limit()) break;
+    source.visit_members([&](std::string_view member, double score) {
       const double value = source.weighted_score(score);
       const auto [place, is_new] = member_indexes.try_emplace(std::string(member), members.size());
       if (is_new) {
@@ -200,10 +201,10 @@ inline std::vector<ScoredMember> union_of(CollectionReader& in, const std::vecto
 }
 
 inline std::vector<ScoredMember> intersection_of(CollectionReader& in,
-                                                 const std::vector<Source>& sources,
+                                                 const std::vector<InputSet>& sources,
                                                  const SetOperationQuery& query) {
   std::vector<ScoredMember> members;
-  sources.front().visit([&](std::string_view member, double score) {
+  sources.front().visit_members([&](std::string_view member, double score) {
     double total = sources.front().weighted_score(score);
     for (std::size_t i = 1; i < sources.size(); ++i) {
       const std::optional<double> other = sources[i].score(member);
@@ -217,12 +218,12 @@ inline std::vector<ScoredMember> intersection_of(CollectionReader& in,
 }
 
 inline std::vector<ScoredMember> difference_of(CollectionReader& in,
-                                               const std::vector<Source>& sources) {
+                                               const std::vector<InputSet>& sources) {
   std::vector<ScoredMember> members;
-  sources.front().visit([&](std::string_view member, double score) {
+  sources.front().visit_members([&](std::string_view member, double score) {
     const bool is_elsewhere =
         std::any_of(sources.begin() + 1, sources.end(),
-                    [&](const Source& source) { return source.score(member).has_value(); });
+                    [&](const InputSet& source) { return source.score(member).has_value(); });
     if (is_elsewhere) return true;
     members.push_back({std::string(member), score});
     return in.charge_element(member.size());
@@ -233,7 +234,7 @@ inline std::vector<ScoredMember> difference_of(CollectionReader& in,
 // Returns the union, intersection or difference for `query`, sorted by score and then by member.
 inline std::vector<ScoredMember> combine_sets(CollectionReader& in,
                                               const SetOperationQuery& query) {
-  const std::vector<Source> sources = open_sources(in, query);
+  const std::vector<InputSet> sources = open_input_sets(in, query);
   std::vector<ScoredMember> members =
       query.operation == SetOperation::kUnion        ? union_of(in, sources, query.aggregate)
       : query.operation == SetOperation::kDifference ? difference_of(in, sources)
@@ -249,17 +250,18 @@ inline Lookup reply_set_operation(const ReadCall& call, resp::Writer& reply,
   SetOperationQuery query;
   query.operation = operation;
   Args options;
-  if (!parse_keys(call.args.subspan(1), call.args[0], query, options, reply)) return Lookup::kFound;
+  if (!parse_input_keys(call.args.subspan(1), call.args[0], query, options, reply))
+    return Lookup::kFound;
   // As in Redis, WRONGTYPE takes precedence over an invalid option.
   std::string problem;
   resp::Writer error_writer(problem, reply.protocol());
-  (void)parse_combine_options(options, false, query, error_writer);
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  (void)parse_set_operation_options(options, false, query, error_writer);
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     const std::vector<ScoredMember> members = combine_sets(in, query);
     if (!problem.empty()) return reply.raw(problem);
     begin_members_reply(reply, members.size(), query.with_scores);
     for (const ScoredMember& item : members) {
-      if (!in.has_room()) return;
+      if (!in.is_within_memory_limit()) return;
       reply_member(reply, item.member, item.score, query.with_scores);
     }
   });
@@ -269,32 +271,32 @@ inline void store_set_operation(WriteCall& call, SetOperation operation) {
   SetOperationQuery query;
   query.operation = operation;
   Args options;
-  if (!parse_keys(call.args.subspan(2), call.name, query, options, call.reply) ||
-      !parse_combine_options(options, true, query, call.reply) || call.checking()) {
+  if (!parse_input_keys(call.args.subspan(2), call.name, query, options, call.reply) ||
+      !parse_set_operation_options(options, true, query, call.reply) || call.is_validating()) {
     return;
   }
   std::vector<ScoredMember> members;
   if (read_during_write(call, [&](CollectionReader& in) { members = combine_sets(in, query); })) {
-    store(call, call.args[1], members);
+    store_members_and_reply(call, call.args[1], members);
   }
 }
 
 inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
   SetOperationQuery query;
   query.operation = SetOperation::kIntersection;
-  // ZINTERCARD ignores scores. Aggregating by MIN rather than SUM lets open_sources() skip repeated
+  // ZINTERCARD ignores scores. Aggregating by MIN rather than SUM lets open_input_sets() skip repeated
   // keys.
   query.aggregate = Aggregate::kMin;
   Args options;
-  if (!parse_keys(call.args.subspan(1), call.args[0], query, options, reply)) {
+  if (!parse_input_keys(call.args.subspan(1), call.args[0], query, options, reply)) {
     return Lookup::kFound;
   }
   std::string problem;
   resp::Writer error_writer(problem, reply.protocol());
   query.max_members = parse_cardinality_limit(options, error_writer).value_or(1);
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     if (!problem.empty()) {
-      (void)open_sources(in, query);
+      (void)open_input_sets(in, query);
       return reply.raw(problem);
     }
     reply.integer(static_cast<std::int64_t>(combine_sets(in, query).size()));
@@ -304,41 +306,41 @@ inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kAlgebraTable = in_group("sorted-set", std::to_array<Command>({
-    {.name = "zdiff", .read = &read_with<reply_set_operation, SetOperation::kDifference>, .arity = -3,
+inline constexpr auto kSetOperationTable = with_default_group("sorted-set", std::to_array<Command>({
+    {.name = "zdiff", .read = &read_with_constants<reply_set_operation, SetOperation::kDifference>, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members of the first sorted set that no other one has",
-     .arguments = "numkeys key ... [WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zdiffstore", .write = &write_with<store_set_operation, SetOperation::kDifference>, .arity = -4,
+     .arguments = "numkeys key ... [WITHSCORES]", .resp2 = Resp2Conversion::kFlatPairs},
+    {.name = "zdiffstore", .write = &write_with_constants<store_set_operation, SetOperation::kDifference>, .arity = -4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members of the first sorted set that no other one has",
      .arguments = "destination numkeys key ..."},
-    {.name = "zinter", .read = &read_with<reply_set_operation, SetOperation::kIntersection>, .arity = -3,
+    {.name = "zinter", .read = &read_with_constants<reply_set_operation, SetOperation::kIntersection>, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that all sorted sets have",
      .arguments = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
-         "[WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
+         "[WITHSCORES]", .resp2 = Resp2Conversion::kFlatPairs},
     {.name = "zintercard", .read = &zintercard, .arity = -3, .flags = kReadOnly,
      .keys = {0, 0, 0, "RO access", 1}, .since = "7.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Counts the members that all sorted sets have",
      .arguments = "numkeys key ... [LIMIT limit]"},
-    {.name = "zinterstore", .write = &write_with<store_set_operation, SetOperation::kIntersection>,
+    {.name = "zinterstore", .write = &write_with_constants<store_set_operation, SetOperation::kIntersection>,
      .arity = -4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members that all sorted sets have",
      .arguments = "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | "
          "MIN | MAX]"},
-    {.name = "zunion", .read = &read_with<reply_set_operation, SetOperation::kUnion>, .arity = -3,
+    {.name = "zunion", .read = &read_with_constants<reply_set_operation, SetOperation::kUnion>, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that any sorted set has",
      .arguments = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
-         "[WITHSCORES]", .resp2 = Resp2Form::kFlatPairs},
-    {.name = "zunionstore", .write = &write_with<store_set_operation, SetOperation::kUnion>, .arity = -4,
+         "[WITHSCORES]", .resp2 = Resp2Conversion::kFlatPairs},
+    {.name = "zunionstore", .write = &write_with_constants<store_set_operation, SetOperation::kUnion>, .arity = -4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members that any sorted set has",

@@ -32,7 +32,7 @@ namespace seshat::stream_arguments {
 
 using collections::StreamId;
 
-inline constexpr std::string_view kInvalidId =
+inline constexpr std::string_view kInvalidIdError =
     "ERR Invalid stream ID specified as stream command argument";
 
 // Says whether an argument is the start or the end of an id range.
@@ -82,7 +82,7 @@ struct XreadArguments {
 
 // Parses the time or the sequence number of a stream id. Like strtoull() in Redis, it also accepts
 // " 5", "+5" and "007".
-inline std::optional<std::uint64_t> parse_number(std::string_view text) {
+inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
   text.remove_prefix(std::min(text.find_first_not_of(" \t\n\v\f\r"), text.size()));
   if (text.starts_with('+')) text.remove_prefix(1);
   return seshat::parse_number<std::uint64_t>(text);
@@ -92,29 +92,31 @@ inline std::optional<std::uint64_t> parse_number(std::string_view text) {
 // used. Returns nullopt if `text` is not a valid id.
 [[nodiscard]] inline std::optional<StreamId> parse_id(std::string_view text,
                                                       std::uint64_t sequence = 0) {
-  constexpr std::size_t kMaxSizeBytes = 127;
-  if (text.size() > kMaxSizeBytes) return std::nullopt;
+  constexpr std::size_t kMaxIdTextBytes = 127;
+  if (text.size() > kMaxIdTextBytes) return std::nullopt;
   const std::size_t dash = text.find('-');
-  const auto time_ms = parse_number(text.substr(0, dash));
+  const auto time_ms = parse_id_part(text.substr(0, dash));
   if (!time_ms) return std::nullopt;
   if (dash == std::string_view::npos) return StreamId{*time_ms, sequence};
-  const auto given = parse_number(text.substr(dash + 1));
+  const auto given = parse_id_part(text.substr(dash + 1));
   if (!given) return std::nullopt;
   return StreamId{*time_ms, *given};
 }
 
 // Parses a stream id. On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<StreamId> id(resp::Writer& reply, std::string_view text) {
+[[nodiscard]] inline std::optional<StreamId> parse_id_or_reply(resp::Writer& reply,
+                                                               std::string_view text) {
   const std::optional<StreamId> id = parse_id(text);
-  if (!id) reply.error(kInvalidId);
+  if (!id) reply.error(kInvalidIdError);
   return id;
 }
 
 // Parses a list of stream ids. On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<std::vector<StreamId>> ids(resp::Writer& reply, Args texts) {
+[[nodiscard]] inline std::optional<std::vector<StreamId>> parse_ids_or_reply(resp::Writer& reply,
+                                                                             Args texts) {
   std::vector<StreamId> ids;
   for (const std::string_view text : texts) {
-    const std::optional<StreamId> id = stream_arguments::id(reply, text);
+    const std::optional<StreamId> id = stream_arguments::parse_id_or_reply(reply, text);
     if (!id) return std::nullopt;
     ids.push_back(*id);
   }
@@ -123,18 +125,19 @@ inline std::optional<std::uint64_t> parse_number(std::string_view text) {
 
 // Parses one end of an id range: an id, "-", "+", or an exclusive bound such as "(5-1". On failure,
 // writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<StreamId> parse_bound(resp::Writer& reply, std::string_view text,
-                                                         RangeEnd end) {
+[[nodiscard]] inline std::optional<StreamId> parse_range_bound(resp::Writer& reply,
+                                                               std::string_view text,
+                                                               RangeEnd end) {
   const bool is_first = end == RangeEnd::kFirst;
-  const std::uint64_t sequence = is_first ? 0 : collections::kLastStreamId.sequence;
+  const std::uint64_t sequence = is_first ? 0 : collections::kMaxStreamId.sequence;
   if (text == "-") return StreamId{};
-  if (text == "+") return collections::kLastStreamId;
+  if (text == "+") return collections::kMaxStreamId;
   const bool excludes = text.size() > 1 && text.starts_with('(');
   std::optional<StreamId> id = parse_id(text.substr(excludes ? 1 : 0), sequence);
   if (!id) {
-    reply.error(kInvalidId);
+    reply.error(kInvalidIdError);
   } else if (excludes) {
-    id = is_first ? next(*id) : previous(*id);
+    id = is_first ? next_stream_id(*id) : previous_stream_id(*id);
     if (!id) {
       reply.error(is_first ? "ERR invalid start ID for the interval"
                            : "ERR invalid end ID for the interval");
@@ -169,7 +172,7 @@ inline std::uint64_t TrimOptions::apply(collections::Stream& stream) const {
                  [&](std::string_view name) { return groups.emplace_back(stream, name).exists(); });
   }
   if (groups.empty()) {
-    stream.erase_first(count);
+    stream.erase_oldest(count);
     return count;
   }
   std::vector<StreamId> ids;
@@ -177,19 +180,19 @@ inline std::uint64_t TrimOptions::apply(collections::Stream& stream) const {
                [&](const StreamId& id, std::string_view) {
                  for (std::size_t i = 0;
                       reference_policy == ReferencePolicy::kAcked && i < groups.size(); ++i) {
-                   if (id > groups[i].last_id()) return false;
-                   if (groups[i].pending(id)) return true;
+                   if (id > groups[i].last_delivered_id()) return false;
+                   if (groups[i].find_pending(id)) return true;
                  }
                  ids.push_back(id);
                  return ids.size() < count;
                });
   // Trimming must not change the highest deleted id, so restore it after the erase() calls.
-  const StreamId deleted_id = stream.head().deleted_id;
+  const StreamId deleted_id = stream.metadata().max_deleted_id;
   for (std::size_t i = 0; i < ids.size() && !stream.failed(); ++i) {
     for (collections::ConsumerGroup& group : groups) group.acknowledge(ids[i]);
     stream.erase(ids[i]);
   }
-  stream.head().deleted_id = deleted_id;
+  stream.metadata().max_deleted_id = deleted_id;
   return ids.size();
 }
 
@@ -223,7 +226,7 @@ class TrimParser {
     if (by_length || equals_ignoring_case(args_[at], "minid"))
       return parse_threshold(at, by_length);
     if (!equals_ignoring_case(args_[at], "limit")) return false;
-    const auto limit = arguments::integer(reply_, args_[at + 1]);
+    const auto limit = arguments::parse_integer_or_reply(reply_, args_[at + 1]);
     if (!limit) return failed_ = true;
     if (*limit < 0) return fail("ERR The LIMIT argument must be >= 0.");
     options_.limit = static_cast<std::uint64_t>(*limit);
@@ -261,12 +264,12 @@ class TrimParser {
     }
     const std::string_view threshold = args_[at++];
     if (by_length) {
-      const auto length = arguments::integer(reply_, threshold);
+      const auto length = arguments::parse_integer_or_reply(reply_, threshold);
       if (!length) return failed_ = true;
       if (*length < 0) return fail("ERR The MAXLEN argument must be >= 0.");
       options_.max_length = static_cast<std::uint64_t>(*length);
     } else {
-      const std::optional<StreamId> id = stream_arguments::id(reply_, threshold);
+      const std::optional<StreamId> id = stream_arguments::parse_id_or_reply(reply_, threshold);
       if (!id) return failed_ = true;
       options_.min_id = *id;
     }
@@ -280,7 +283,7 @@ class TrimParser {
 };
 
 // Parses the arguments of XADD. On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<XaddArguments> xadd_arguments(const WriteCall& call) {
+[[nodiscard]] inline std::optional<XaddArguments> parse_xadd(const WriteCall& call) {
   const Args args = call.args;
   TrimParser options(args, call.reply);
   XaddArguments xadd_arguments;
@@ -296,10 +299,10 @@ class TrimParser {
       // Seshat 1.0 accepts the malformed id `5-3-*` as `5-*`. All nodes must agree, so the id is
       // rejected only once the cluster's version is at least 1.1.
       const bool is_strict =
-          !call.checking() && call.keys->cluster_version() >= ClusterVersion::k1_1;
+          !call.is_validating() && call.keys->cluster_version() >= ClusterVersion::k1_1;
       xadd_arguments.has_sequence =
           !id.ends_with("-*") || (is_strict && std::ranges::count(id, '-') > 1);
-      xadd_arguments.id = stream_arguments::id(
+      xadd_arguments.id = stream_arguments::parse_id_or_reply(
           call.reply, xadd_arguments.has_sequence ? id : id.substr(0, id.size() - 2));
       if (!xadd_arguments.id) return std::nullopt;
       break;
@@ -310,7 +313,7 @@ class TrimParser {
   xadd_arguments.trim = *trim;
   xadd_arguments.first_field_index = at + 1;
   if (args.size() < at + 3 || (args.size() - at) % 2 == 0) {
-    call.reply.error(wrong_arity_text(call.name));
+    call.reply.error(wrong_arity_error(call.name));
     return std::nullopt;
   }
   if (xadd_arguments.id == StreamId{} && xadd_arguments.has_sequence) {
@@ -321,7 +324,7 @@ class TrimParser {
 }
 
 // Parses the arguments of XTRIM. On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<TrimOptions> xtrim_options(const WriteCall& call) {
+[[nodiscard]] inline std::optional<TrimOptions> parse_xtrim(const WriteCall& call) {
   TrimParser options(call.args, call.reply);
   for (std::size_t at = 2; at < call.args.size();) {
     if (!options.parse_option(at)) options.fail(arguments::kSyntaxError);
@@ -340,8 +343,8 @@ class TrimParser {
 inline std::optional<std::uint64_t> parse_block_timeout_ms(resp::Writer& reply,
                                                            std::string_view text) {
   const auto timeout =
-      arguments::parse_at_least(reply, text, std::numeric_limits<std::int64_t>::min(),
-                                "ERR timeout is not an integer or out of range");
+      arguments::parse_integer_at_least(reply, text, std::numeric_limits<std::int64_t>::min(),
+                                        "ERR timeout is not an integer or out of range");
   if (timeout && *timeout < 0) reply.error("ERR timeout is negative");
   if (!timeout || *timeout < 0) return std::nullopt;
   return static_cast<std::uint64_t>(*timeout);
@@ -349,8 +352,8 @@ inline std::optional<std::uint64_t> parse_block_timeout_ms(resp::Writer& reply,
 
 // Parses the arguments of XREADGROUP (if `is_xreadgroup`) or XREAD.
 // On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<XreadArguments> xread_arguments(Args args, bool is_xreadgroup,
-                                                                   resp::Writer& reply) {
+[[nodiscard]] inline std::optional<XreadArguments> parse_xread(Args args, bool is_xreadgroup,
+                                                               resp::Writer& reply) {
   XreadArguments xread_arguments;
   const auto refuse = [&reply](std::string_view error) {
     reply.error(error);
@@ -362,7 +365,7 @@ inline std::optional<std::uint64_t> parse_block_timeout_ms(resp::Writer& reply,
       xread_arguments.block_ms = parse_block_timeout_ms(reply, args[++i]);
       if (!xread_arguments.block_ms) return std::nullopt;
     } else if (equals_ignoring_case(args[i], "count") && remaining > 0) {
-      const auto count = arguments::integer(reply, args[++i]);
+      const auto count = arguments::parse_integer_or_reply(reply, args[++i]);
       if (!count) return std::nullopt;
       xread_arguments.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
     } else if (equals_ignoring_case(args[i], "streams") && remaining > 0) {
@@ -399,24 +402,23 @@ inline std::optional<std::uint64_t> parse_block_timeout_ms(resp::Writer& reply,
 }
 
 // Parses XREAD or XREADGROUP without replying. Returns nullopt if the arguments are invalid.
-inline std::optional<XreadArguments> try_parse_xread(Args args) {
+inline std::optional<XreadArguments> parse_xread_silently(Args args) {
   std::string unused;
   resp::Writer reply(unused, resp::Protocol::kResp2);
-  return stream_arguments::xread_arguments(args, equals_ignoring_case(args[0], "xreadgroup"),
-                                           reply);
+  return stream_arguments::parse_xread(args, equals_ignoring_case(args[0], "xreadgroup"), reply);
 }
 
 // Returns the BLOCK timeout of an XREAD or XREADGROUP request; 0 means forever.
 // Returns nullopt if the request does not block.
-[[nodiscard]] inline std::optional<std::uint64_t> block_ms(Args args) {
-  const std::optional<XreadArguments> xread_arguments = try_parse_xread(args);
+[[nodiscard]] inline std::optional<std::uint64_t> block_timeout_ms(Args args) {
+  const std::optional<XreadArguments> xread_arguments = parse_xread_silently(args);
   return xread_arguments ? xread_arguments->block_ms : std::nullopt;
 }
 
 // Returns the consumer group that an XREADGROUP request names.
 // Blocked clients compete for new entries only within the same group.
 [[nodiscard]] inline std::string_view consumer_group_of(Args args) {
-  const std::optional<XreadArguments> xread_arguments = try_parse_xread(args);
+  const std::optional<XreadArguments> xread_arguments = parse_xread_silently(args);
   return xread_arguments ? xread_arguments->group.value_or(std::string_view()) : std::string_view();
 }
 
@@ -434,7 +436,7 @@ inline void reply_id(resp::Writer& reply, const StreamId& id) { reply.bulk(text_
 
 // Writes one stream entry to the reply: its id, then its fields and values.
 inline void reply_entry(resp::Writer& reply, const StreamId& id, std::string_view fields) {
-  collections::Fields next(fields);
+  collections::StreamEntryFields next(fields);
   reply.array(2);
   reply_id(reply, id);
   reply.array(next.count());
@@ -447,7 +449,7 @@ inline bool reply_entries(resp::Writer& reply, Stream& stream, const Stream::Ran
   reply.array(static_cast<std::size_t>(range.count));
   return stream.visit(range, direction, [&](const StreamId& id, std::string_view fields) {
     reply_entry(reply, id, fields);
-    return in.has_room();
+    return in.is_within_memory_limit();
   });
 }
 
@@ -473,7 +475,7 @@ inline std::optional<std::uint64_t> parse_count_option(Args options, resp::Write
       reply.error(arguments::kSyntaxError);
       return std::nullopt;
     }
-    const auto given = arguments::integer(reply, options[i + 1]);
+    const auto given = arguments::parse_integer_or_reply(reply, options[i + 1]);
     if (!given) return std::nullopt;
     count = std::max<std::int64_t>(*given, 0);
   }
@@ -485,18 +487,18 @@ inline Lookup reply_range(const ReadCall& call, resp::Writer& reply, Direction d
   using stream_arguments::RangeEnd;
   const bool forward = direction == Direction::kForward;
   const auto first =
-      stream_arguments::parse_bound(reply, call.args[forward ? 2 : 3], RangeEnd::kFirst);
+      stream_arguments::parse_range_bound(reply, call.args[forward ? 2 : 3], RangeEnd::kFirst);
   if (!first) return Lookup::kFound;
   const auto last =
-      stream_arguments::parse_bound(reply, call.args[forward ? 3 : 2], RangeEnd::kLast);
+      stream_arguments::parse_range_bound(reply, call.args[forward ? 3 : 2], RangeEnd::kLast);
   if (!last) return Lookup::kFound;
   const auto count = parse_count_option(call.args.subspan(4), reply);
   if (!count) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Stream* stream = in.open<ValueType::kStream>(call.args[1]);
     if (stream == nullptr) return reply.array(0);
     if (*count == 0) return reply.null_array();
-    Stream::Range range = stream->between(*first, *last);
+    Stream::Range range = stream->range_between(*first, *last);
     const std::uint64_t reply_length = std::min(range.count, *count);
     if (!forward) range.first += range.count - reply_length;
     range.count = reply_length;
@@ -508,9 +510,9 @@ inline Lookup reply_range(const ReadCall& call, resp::Writer& reply, Direction d
 
 // Returns the range of up to `count` entries after `id`. A `count` of 0 means no limit.
 inline Stream::Range entries_after(Stream& stream, const StreamId& id, std::uint64_t count) {
-  const std::optional<StreamId> first = next(id);
+  const std::optional<StreamId> first = next_stream_id(id);
   Stream::Range range =
-      first ? stream.between(*first, collections::kLastStreamId) : Stream::Range{};
+      first ? stream.range_between(*first, collections::kMaxStreamId) : Stream::Range{};
   if (count != 0) range.count = std::min(range.count, count);
   return range;
 }
@@ -520,9 +522,10 @@ inline Stream::Range entries_after(Stream& stream, const StreamId& id, std::uint
 inline std::optional<StreamId> resolve_start_id(std::string_view text, Stream* stream,
                                                 resp::Writer& reply) {
   if (text == "+" && stream != nullptr && stream->length() > 0)
-    return previous(stream->last_entry_id()).value_or(StreamId{});
-  if (text == "$" || text == "+") return stream != nullptr ? stream->head().last_id : StreamId{};
-  if (text != ">") return stream_arguments::id(reply, text);
+    return previous_stream_id(stream->last_entry_id()).value_or(StreamId{});
+  if (text == "$" || text == "+")
+    return stream != nullptr ? stream->metadata().last_id : StreamId{};
+  if (text != ">") return stream_arguments::parse_id_or_reply(reply, text);
   reply.error(
       "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> "
       "<consumer> option.");
@@ -530,7 +533,7 @@ inline std::optional<StreamId> resolve_start_id(std::string_view text, Stream* s
 }
 
 // Returns the arguments with which a blocked XREAD is retried: "$" is replaced by its resolved id.
-inline std::vector<std::string> retry_args(Args args, const std::vector<StreamId>& ids) {
+inline std::vector<std::string> xread_retry_args(Args args, const std::vector<StreamId>& ids) {
   std::vector<std::string> next(args.begin(), args.end() - static_cast<std::ptrdiff_t>(ids.size()));
   for (const StreamId& id : ids) next.push_back(text_of(id));
   return next;
@@ -539,16 +542,16 @@ inline std::vector<std::string> retry_args(Args args, const std::vector<StreamId
 // ---- Reading ------------------------------------------------------------------------------------
 
 inline Lookup xlen(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Stream* stream = in.open<ValueType::kStream>(call.args[1]);
     reply.integer(stream != nullptr ? static_cast<std::int64_t>(stream->length()) : 0);
   });
 }
 
 inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
-  const auto xread_arguments = stream_arguments::xread_arguments(call.args, false, reply);
+  const auto xread_arguments = stream_arguments::parse_xread(call.args, false, reply);
   if (!xread_arguments) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     struct StreamResult {
       std::string_view key;
       Stream* stream;
@@ -570,7 +573,7 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
       if (range.count > 0) results.push_back({key, stream, range});
     }
     if (results.empty()) {
-      if (call.retry_args != nullptr) *call.retry_args = retry_args(call.args, ids);
+      if (call.retry_args != nullptr) *call.retry_args = xread_retry_args(call.args, ids);
       return reply.null_array();
     }
     begin_xread_reply(reply, results.size());
@@ -591,24 +594,24 @@ inline constexpr std::string_view kIdTooSmallError =
 inline std::optional<StreamId> new_entry_id(const stream_arguments::XaddArguments& xadd_arguments,
                                             const StreamId& last_id, std::uint64_t now_ms) {
   if (!xadd_arguments.id) {
-    return now_ms > last_id.time_ms ? StreamId{now_ms, 0} : next(last_id);
+    return now_ms > last_id.time_ms ? StreamId{now_ms, 0} : next_stream_id(last_id);
   }
   StreamId id = *xadd_arguments.id;
   if (!xadd_arguments.has_sequence && id.time_ms == last_id.time_ms) {
-    if (last_id.sequence == collections::kLastStreamId.sequence) return std::nullopt;
+    if (last_id.sequence == collections::kMaxStreamId.sequence) return std::nullopt;
     id.sequence = last_id.sequence + 1;
   }
   return id > last_id ? std::optional(id) : std::nullopt;
 }
 
 inline void xadd(WriteCall& call) {
-  const auto xadd_arguments = stream_arguments::xadd_arguments(call);
-  if (!xadd_arguments || call.checking()) return;
+  const auto xadd_arguments = stream_arguments::parse_xadd(call);
+  if (!xadd_arguments || call.is_validating()) return;
   ChangedStream stream(call, call.args[1]);
   if (stream.is_refused()) return;
   if (!stream.existed() && !xadd_arguments->creates_stream) return call.reply.null();
-  const StreamId& last_id = stream->head().last_id;
-  if (last_id == collections::kLastStreamId) {
+  const StreamId& last_id = stream->metadata().last_id;
+  if (last_id == collections::kMaxStreamId) {
     return call.reply.error(
         "ERR The stream has exhausted the last possible ID, unable to add more items");
   }
@@ -617,17 +620,17 @@ inline void xadd(WriteCall& call) {
   stream->append(*id, call.args.subspan(xadd_arguments->first_field_index));
   const std::uint64_t excess_entries = xadd_arguments->trim.apply(*stream);
   stream.save();
-  if (excess_entries > 0) call.keys->add_event(kStreamEvents, "xtrim", call.args[1]);
+  if (excess_entries > 0) call.keys->add_key_event(kStreamEvents, "xtrim", call.args[1]);
   reply_id(call.reply, *id);
 }
 
 // Implements XDEL. As in Redis, an invalid id is an error only if the key exists.
 inline void xdel(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedStream stream(call, call.args[1]);
   if (stream.is_refused()) return;
   if (!stream.existed()) return call.reply.integer(0);
-  const auto ids = stream_arguments::ids(call.reply, call.args.subspan(2));
+  const auto ids = stream_arguments::parse_ids_or_reply(call.reply, call.args.subspan(2));
   if (!ids) return;
   std::int64_t count = 0;
   for (const StreamId& id : *ids) count += stream->erase(id) ? 1 : 0;
@@ -636,8 +639,8 @@ inline void xdel(WriteCall& call) {
 }
 
 inline void xtrim(WriteCall& call) {
-  const auto xtrim_options = stream_arguments::xtrim_options(call);
-  if (!xtrim_options || call.checking()) return;
+  const auto xtrim_options = stream_arguments::parse_xtrim(call);
+  if (!xtrim_options || call.is_validating()) return;
   ChangedStream stream(call, call.args[1]);
   if (stream.is_refused()) return;
   const std::uint64_t excess_entries = xtrim_options->apply(*stream);
@@ -648,8 +651,9 @@ inline void xtrim(WriteCall& call) {
 // The arguments of XSETID.
 struct XsetidArguments {
   StreamId last_id;
-  std::optional<std::uint64_t> added;  // ENTRIESADDED: number of entries ever added to the stream
-  StreamId deleted_id;                 // MAXDELETEDID: highest deleted id; 0-0 leaves it unchanged
+  std::optional<std::uint64_t>
+      entries_added;        // ENTRIESADDED: number of entries ever added to the stream
+  StreamId max_deleted_id;  // MAXDELETEDID: highest deleted id; 0-0 leaves it unchanged
 };
 
 // Parses the arguments of XSETID. On failure, writes an error reply and returns nullopt.
@@ -658,24 +662,24 @@ inline std::optional<XsetidArguments> parse_xsetid(const WriteCall& call) {
     call.reply.error(error);
     return std::nullopt;
   };
-  const auto last_id = stream_arguments::id(call.reply, call.args[2]);
+  const auto last_id = stream_arguments::parse_id_or_reply(call.reply, call.args[2]);
   if (!last_id) return std::nullopt;
   XsetidArguments parsed{*last_id, {}, {}};
   for (std::size_t i = 3; i < call.args.size(); i += 2) {
     const bool has_next = i + 1 < call.args.size();
     if (has_next && equals_ignoring_case(call.args[i], "entriesadded")) {
-      const auto added = arguments::integer(call.reply, call.args[i + 1]);
+      const auto added = arguments::parse_integer_or_reply(call.reply, call.args[i + 1]);
       if (!added) return std::nullopt;
       if (*added < 0) return refuse("ERR entries_added must be positive");
-      parsed.added = static_cast<std::uint64_t>(*added);
+      parsed.entries_added = static_cast<std::uint64_t>(*added);
     } else if (has_next && equals_ignoring_case(call.args[i], "maxdeletedid")) {
-      const auto deleted_id = stream_arguments::id(call.reply, call.args[i + 1]);
+      const auto deleted_id = stream_arguments::parse_id_or_reply(call.reply, call.args[i + 1]);
       if (!deleted_id) return std::nullopt;
       if (*last_id < *deleted_id) {
         return refuse(
             "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id");
       }
-      parsed.deleted_id = *deleted_id;
+      parsed.max_deleted_id = *deleted_id;
     } else {
       return refuse(arguments::kSyntaxError);
     }
@@ -685,12 +689,12 @@ inline std::optional<XsetidArguments> parse_xsetid(const WriteCall& call) {
 
 inline void xsetid(WriteCall& call) {
   const auto parsed = parse_xsetid(call);
-  if (!parsed || call.checking()) return;
+  if (!parsed || call.is_validating()) return;
   ChangedStream stream(call, call.args[1]);
   if (stream.is_refused()) return;
   if (!stream.existed()) return call.reply.error("ERR no such key");
-  Stream::Head& head = stream->head();
-  if (parsed->last_id < head.deleted_id) {
+  Stream::Metadata& head = stream->metadata();
+  if (parsed->last_id < head.max_deleted_id) {
     return call.reply.error(
         "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id");
   }
@@ -698,13 +702,13 @@ inline void xsetid(WriteCall& call) {
     return call.reply.error(
         "ERR The ID specified in XSETID is smaller than the target stream top item");
   }
-  if (parsed->added && *parsed->added < head.length) {
+  if (parsed->entries_added && *parsed->entries_added < head.length) {
     return call.reply.error(
         "ERR The entries_added specified in XSETID is smaller than the target stream length");
   }
   head.last_id = parsed->last_id;
-  if (parsed->added) head.added = *parsed->added;
-  if (parsed->deleted_id != StreamId{}) head.deleted_id = parsed->deleted_id;
+  if (parsed->entries_added) head.entries_added = *parsed->entries_added;
+  if (parsed->max_deleted_id != StreamId{}) head.max_deleted_id = parsed->max_deleted_id;
   stream.save();
   call.reply.simple_string("OK");
 }
@@ -712,7 +716,7 @@ inline void xsetid(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = in_group("stream", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("stream", std::to_array<Command>({
     {.name = "xadd", .write = &xadd, .arity = -5, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
      .complexity = "O(log N) where N is the number of entries",
@@ -728,7 +732,7 @@ inline constexpr auto kTable = in_group("stream", std::to_array<Command>({
     {.name = "xlen", .read = &xlen, .arity = 2, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"},
      .since = "5.0.0", .complexity = "O(1)", .summary = "Counts the entries of a stream",
      .arguments = "key"},
-    {.name = "xrange", .read = &read_with<reply_range, Direction::kForward>, .arity = -4,
+    {.name = "xrange", .read = &read_with_constants<reply_range, Direction::kForward>, .arity = -4,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of entries returned",
      .summary = "Returns the entries with ids in a range",
@@ -738,8 +742,8 @@ inline constexpr auto kTable = in_group("stream", std::to_array<Command>({
      .complexity = "O(N) where N is the number of entries returned",
      .summary = "Returns the entries after the given ids; can wait until there is one",
      .arguments = "[COUNT count] [BLOCK milliseconds] (STREAMS streams: key ... id ...)",
-     .block_timeout = &stream_arguments::block_ms, .resp2 = Resp2Form::kPairsByKey},
-    {.name = "xrevrange", .read = &read_with<reply_range, Direction::kBackward>, .arity = -4,
+     .block_timeout = &stream_arguments::block_timeout_ms, .resp2 = Resp2Conversion::kPairsByKey},
+    {.name = "xrevrange", .read = &read_with_constants<reply_range, Direction::kBackward>, .arity = -4,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of entries returned",
      .summary = "Returns the entries with ids in a range, the last one first",

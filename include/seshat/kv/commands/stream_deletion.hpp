@@ -32,7 +32,7 @@ struct DeletionArguments {
 
 // Parses the options and ids of XDELEX or XACKDEL.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<DeletionArguments> parse_deletion(Args args, resp::Writer& reply) {
+inline std::optional<DeletionArguments> parse_deletion_arguments(Args args, resp::Writer& reply) {
   const auto refuse = [&](std::string_view error) {
     reply.error(error);
     return std::nullopt;
@@ -47,12 +47,13 @@ inline std::optional<DeletionArguments> parse_deletion(Args args, resp::Writer& 
     }
     if (name != "IDS" || ++i == args.size()) return refuse(arguments::kSyntaxError);
     const auto count = static_cast<std::size_t>(
-        arguments::parse_at_least(reply, args[i], 1, "ERR Number of IDs must be a positive integer")
+        arguments::parse_integer_at_least(reply, args[i], 1,
+                                          "ERR Number of IDs must be a positive integer")
             .value_or(0));
     if (count == 0) return std::nullopt;
     if (count >= args.size() - i)
       return refuse("ERR The `numids` parameter must match the number of arguments");
-    const auto ids = stream_arguments::ids(reply, args.subspan(i + 1, count));
+    const auto ids = stream_arguments::parse_ids_or_reply(reply, args.subspan(i + 1, count));
     if (!ids) return std::nullopt;
     deletion.ids = *ids;
     i += count;
@@ -64,8 +65,8 @@ inline std::optional<DeletionArguments> parse_deletion(Args args, resp::Writer& 
 // deleted, or 2 if a consumer group still needs the entry. It is -1 if the entry does not exist
 // (XDELEX) or is not pending (XACKDEL).
 inline void delete_entries(WriteCall& call, bool is_xackdel) {
-  const auto deletion = parse_deletion(call.args.subspan(is_xackdel ? 3 : 2), call.reply);
-  if (!deletion || call.checking()) return;
+  const auto deletion = parse_deletion_arguments(call.args.subspan(is_xackdel ? 3 : 2), call.reply);
+  if (!deletion || call.is_validating()) return;
   ChangedStream stream(call, call.args[1]);
   if (stream.is_refused()) return;
   std::optional<ConsumerGroup> acking_group;
@@ -85,7 +86,8 @@ inline void delete_entries(WriteCall& call, bool is_xackdel) {
       return -1;
     for (ConsumerGroup& group : groups) {
       if (deletes_references) group.acknowledge(id);
-      if (!deletes_references && (id > group.last_id() || group.pending(id))) return 2;
+      if (!deletes_references && (id > group.last_delivered_id() || group.find_pending(id)))
+        return 2;
     }
     return stream->erase(id) || is_xackdel ? 1 : -1;
   };
@@ -96,13 +98,13 @@ inline void delete_entries(WriteCall& call, bool is_xackdel) {
 }
 
 // clang-format off
-inline constexpr auto kDeletionTable = in_group("stream", std::to_array<Command>({
-    {.name = "xackdel", .write = &write_with<delete_entries, true>, .arity = -6,
+inline constexpr auto kDeletionTable = with_default_group("stream", std::to_array<Command>({
+    {.name = "xackdel", .write = &write_with_constants<delete_entries, true>, .arity = -6,
      .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update delete"}, .since = "8.2.0",
      .complexity = "O(N*M) where N is the number of ids and M the number of groups",
      .summary = "Acknowledges entries and deletes them",
      .arguments = "key group [condition: KEEPREF | DELREF | ACKED] (IDS ids: numids id ...)"},
-    {.name = "xdelex", .write = &write_with<delete_entries, false>, .arity = -5,
+    {.name = "xdelex", .write = &write_with_constants<delete_entries, false>, .arity = -5,
      .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "8.2.0",
      .complexity = "O(N*M) where N is the number of ids and M the number of groups",
      .summary = "Deletes entries, with regard to consumer groups",

@@ -34,7 +34,7 @@
 namespace seshat::stream_group_commands {
 
 using collections::ConsumerGroup;
-using collections::kLastStreamId;
+using collections::kMaxStreamId;
 using collections::PendingEntry;
 using collections::Stream;
 using collections::StreamId;
@@ -45,24 +45,25 @@ using stream_commands::reply_id;
 // Buffers the elements of a RESP array whose length is not known in advance.
 class BufferedArray {
  public:
-  explicit BufferedArray(const resp::Writer& reply) : element_writer_(bytes_, reply.protocol()) {}
+  explicit BufferedArray(const resp::Writer& reply)
+      : element_writer_(encoded_elements_, reply.protocol()) {}
   // Starts a new array element and returns the writer to which the caller must write the element.
-  [[nodiscard]] resp::Writer& next() {
+  [[nodiscard]] resp::Writer& begin_element() {
     ++count_;
     return element_writer_;
   }
   [[nodiscard]] std::size_t count() const { return count_; }
-  [[nodiscard]] std::size_t size_bytes() const { return bytes_.size(); }
+  [[nodiscard]] std::size_t size_bytes() const { return encoded_elements_.size(); }
   // Returns whether the buffer has reached its size limit, so that no more entries should be added.
-  [[nodiscard]] bool is_full() const { return bytes_.size() >= kMaxReplyBytes; }
+  [[nodiscard]] bool is_full() const { return encoded_elements_.size() >= kMaxReplyBytes; }
   void write_to(resp::Writer& reply) const {
     reply.array(count_);
-    reply.raw(bytes_);
+    reply.raw(encoded_elements_);
   }
 
  private:
   static constexpr std::size_t kMaxReplyBytes = 8U << 20;
-  std::string bytes_;
+  std::string encoded_elements_;
   resp::Writer element_writer_;
   std::size_t count_ = 0;
 };
@@ -78,7 +79,7 @@ inline std::string no_group_error(std::string_view group, std::string_view key) 
 }
 
 // Returns the error text for an unknown subcommand or a wrong number of arguments.
-inline std::string syntax_error(std::string_view command, std::string_view subcommand) {
+inline std::string subcommand_syntax_error(std::string_view command, std::string_view subcommand) {
   constexpr std::size_t kMaxQuotedBytes = 128;
   return "ERR unknown subcommand or wrong number of arguments for '" +
          std::string(subcommand.substr(0, kMaxQuotedBytes)) + "'. Try " + std::string(command) +
@@ -114,7 +115,7 @@ inline std::optional<GroupOptions> parse_group_options(const WriteCall& call,
     if (allows_mkstream && equals_ignoring_case(call.args[i], "mkstream")) {
       options.creates_stream = true;
     } else if (i + 1 < call.args.size() && equals_ignoring_case(call.args[i], "entriesread")) {
-      const auto entries = arguments::integer(call.reply, call.args[++i]);
+      const auto entries = arguments::parse_integer_or_reply(call.reply, call.args[++i]);
       if (!entries) return std::nullopt;
       if (*entries < -1) {
         call.reply.error("ERR value for ENTRIESREAD must be positive or -1");
@@ -123,7 +124,7 @@ inline std::optional<GroupOptions> parse_group_options(const WriteCall& call,
       options.entries_read.reset();
       if (*entries >= 0) options.entries_read = static_cast<std::uint64_t>(*entries);
     } else {
-      call.reply.error(syntax_error("XGROUP", call.args[1]));
+      call.reply.error(subcommand_syntax_error("XGROUP", call.args[1]));
       return std::nullopt;
     }
   }
@@ -141,7 +142,7 @@ struct XgroupTarget {
     }
   }
   // Returns whether the group exists. If it returns false, an error reply has been written.
-  [[nodiscard]] bool has_group(const WriteCall& call) const {
+  [[nodiscard]] bool require_group(const WriteCall& call) const {
     if (!group) return false;
     if (group->exists()) return true;
     call.reply.error(no_group_error(call.args[3], call.args[2]));
@@ -157,45 +158,45 @@ struct XgroupTarget {
 inline void xgroup_create(WriteCall& call) {
   constexpr std::size_t kMaxArguments = 8;
   const auto options = parse_group_options(call, true);
-  if (!options || call.checking()) return;
+  if (!options || call.is_validating()) return;
   ChangedStream stream(call, call.args[2]);
   if (stream.is_refused()) return;
   if (!stream.existed() && !options->creates_stream) return call.reply.error(kKeyRequiredError);
   if (call.args.size() > kMaxArguments) {
-    return call.reply.error(syntax_error("XGROUP", call.args[1]));
+    return call.reply.error(subcommand_syntax_error("XGROUP", call.args[1]));
   }
-  std::optional<StreamId> id = stream->head().last_id;
-  if (call.args[4] != "$") id = stream_arguments::id(call.reply, call.args[4]);
+  std::optional<StreamId> id = stream->metadata().last_id;
+  if (call.args[4] != "$") id = stream_arguments::parse_id_or_reply(call.reply, call.args[4]);
   if (!id) return;
   ConsumerGroup group(*stream, call.args[3]);
   if (group.exists()) return call.reply.error("BUSYGROUP Consumer Group name already exists");
-  group.set(*id, options->entries_read);
+  group.create_or_update(*id, options->entries_read);
   stream.save();
   call.reply.simple_string("OK");
 }
 
 inline void xgroup_setid(WriteCall& call) {
   const auto options = parse_group_options(call, false);
-  if (!options || call.checking()) return;
+  if (!options || call.is_validating()) return;
   XgroupTarget target(call);
-  if (!target.has_group(call)) return;
+  if (!target.require_group(call)) return;
   if (call.args.size() != 5 && call.args.size() != 7) {
-    return call.reply.error(syntax_error("XGROUP", call.args[1]));
+    return call.reply.error(subcommand_syntax_error("XGROUP", call.args[1]));
   }
-  std::optional<StreamId> id = target.stream->head().last_id;
+  std::optional<StreamId> id = target.stream->metadata().last_id;
   if (call.args[4] == "-" || call.args[4] == "+") {
-    id = call.args[4] == "-" ? StreamId{} : kLastStreamId;
+    id = call.args[4] == "-" ? StreamId{} : kMaxStreamId;
   } else if (call.args[4] != "$") {
-    id = stream_arguments::id(call.reply, call.args[4]);
+    id = stream_arguments::parse_id_or_reply(call.reply, call.args[4]);
   }
   if (!id) return;
-  target.group->set(*id, options->entries_read);
+  target.group->create_or_update(*id, options->entries_read);
   target.stream.save();
   call.reply.simple_string("OK");
 }
 
 inline void xgroup_destroy(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   XgroupTarget target(call);
   if (!target.group) return;
   const bool exists = target.group->exists();
@@ -207,22 +208,22 @@ inline void xgroup_destroy(WriteCall& call) {
 }
 
 inline void xgroup_createconsumer(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   XgroupTarget target(call);
-  if (!target.has_group(call)) return;
-  const bool is_new = !target.group->consumer(call.args[4]);
+  if (!target.require_group(call)) return;
+  const bool is_new = !target.group->find_consumer(call.args[4]);
   if (is_new) {
-    target.group->add_consumer(call.args[4], call.keys->now_ms());
+    target.group->add_or_touch_consumer(call.args[4], call.keys->now_ms());
     target.stream.save();
   }
   call.reply.integer(is_new ? 1 : 0);
 }
 
 inline void xgroup_delconsumer(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   XgroupTarget target(call);
-  if (!target.has_group(call)) return;
-  const bool existed = target.group->consumer(call.args[4]).has_value();
+  if (!target.require_group(call)) return;
+  const bool existed = target.group->find_consumer(call.args[4]).has_value();
   const std::uint64_t pending = target.group->erase_consumer(call.args[4]);
   if (existed) target.stream.save();
   reply_count(call.reply, pending);
@@ -233,8 +234,9 @@ inline void xgroup_delconsumer(WriteCall& call) {
 // Updates a consumer's last-seen time, and creates the consumer if necessary.
 inline void touch_consumer(WriteCall& call, std::string_view key, ConsumerGroup& group,
                            std::string_view name) {
-  if (!group.consumer(name)) call.keys->add_event(kStreamEvents, "xgroup-createconsumer", key);
-  group.add_consumer(name, call.keys->now_ms());
+  if (!group.find_consumer(name))
+    call.keys->add_key_event(kStreamEvents, "xgroup-createconsumer", key);
+  group.add_or_touch_consumer(name, call.keys->now_ms());
 }
 
 // Opens the consumer group in the i-th stream of an XREADGROUP request, and validates the id given
@@ -260,7 +262,7 @@ inline std::optional<ConsumerGroup> open_group_for_read(
         name + "would just return an empty result set.");
     return std::nullopt;
   }
-  if (id != ">" && !stream_arguments::id(call.reply, id)) return std::nullopt;
+  if (id != ">" && !stream_arguments::parse_id_or_reply(call.reply, id)) return std::nullopt;
   return group;
 }
 
@@ -268,16 +270,16 @@ inline std::optional<ConsumerGroup> open_group_for_read(
 // new entries (">"). As in Redis, the highest possible id means the same as ">".
 inline std::optional<StreamId> redelivery_start_id(std::string_view text) {
   const std::optional<StreamId> id = stream_arguments::parse_id(text);
-  return id == kLastStreamId ? std::nullopt : id;
+  return id == kMaxStreamId ? std::nullopt : id;
 }
 
 // Updates `read`, a consumer group's entries-read counter, when entry `id` is delivered.
 // As in Redis, the counter may become unknown (nullopt) after XDEL.
 inline void update_entries_read(Stream& stream, const StreamId& id,
                                 ConsumerGroup::EntriesRead& read) {
-  if (read && !stream.has_gap_from(id)) {
+  if (read && !stream.has_deletions_from(id)) {
     ++*read;
-  } else if (stream.head().added > 0) {
+  } else if (stream.metadata().entries_added > 0) {
     read = stream.entries_added_up_to(id);
   }
 }
@@ -288,21 +290,21 @@ inline void deliver_new_entries(WriteCall& call,
                                 const stream_arguments::XreadArguments& xread_arguments,
                                 Stream& stream, ConsumerGroup& group, BufferedArray& entries) {
   const Stream::Range range =
-      stream_commands::entries_after(stream, group.last_id(), xread_arguments.count);
+      stream_commands::entries_after(stream, group.last_delivered_id(), xread_arguments.count);
   std::vector<StreamId> ids;
   stream.visit(range, Direction::kForward, [&](const StreamId& id, std::string_view fields) {
-    reply_entry(entries.next(), id, fields);
+    reply_entry(entries.begin_element(), id, fields);
     ids.push_back(id);
     return !entries.is_full();
   });
   if (ids.empty()) return;
   ConsumerGroup::EntriesRead entries_read = group.entries_read();
   for (const StreamId& id : ids) update_entries_read(stream, id, entries_read);
-  group.set(ids.back(), entries_read);
+  group.create_or_update(ids.back(), entries_read);
   const std::uint64_t now_ms = call.keys->now_ms();
-  const std::uint32_t consumer =
-      group.add_consumer(xread_arguments.consumer, now_ms, xread_arguments.no_ack ? 0 : now_ms);
-  if (!xread_arguments.no_ack) group.deliver(ids, consumer, now_ms);
+  const std::uint32_t consumer = group.add_or_touch_consumer(xread_arguments.consumer, now_ms,
+                                                             xread_arguments.no_ack ? 0 : now_ms);
+  if (!xread_arguments.no_ack) group.record_delivery(ids, consumer, now_ms);
 }
 
 // Redelivers the consumer's pending entries with ids above `after_id`, and appends them to
@@ -312,12 +314,12 @@ inline void redeliver_pending_entries(WriteCall& call,
                                       const StreamId& after_id, Stream& stream,
                                       ConsumerGroup& group, BufferedArray& entries) {
   const std::uint64_t now_ms = call.keys->now_ms();
-  const std::uint32_t consumer = group.add_consumer(xread_arguments.consumer, now_ms);
+  const std::uint32_t consumer = group.add_or_touch_consumer(xread_arguments.consumer, now_ms);
   // `after_id` always has a successor: redelivery_start_id() never returns the highest possible id.
-  const std::optional<StreamId> first = next(after_id);
+  const std::optional<StreamId> first = next_stream_id(after_id);
   std::vector<std::pair<StreamId, PendingEntry>> delivered;
   const auto reply = [&](const StreamId& id, const PendingEntry& entry) {
-    resp::Writer& next = entries.next();
+    resp::Writer& next = entries.begin_element();
     if (const auto fields = stream.fields_of(id)) {
       reply_entry(next, id, *fields);
       delivered.emplace_back(id, entry);
@@ -328,15 +330,15 @@ inline void redeliver_pending_entries(WriteCall& call,
     }
     return entries.count() != xread_arguments.count && !entries.is_full();
   };
-  if (first) group.visit_pending(*first, kLastStreamId, consumer, reply);
+  if (first) group.visit_pending(*first, kMaxStreamId, consumer, reply);
   for (const auto& [id, entry] : delivered) {
-    group.assign(id, {consumer, now_ms, entry.deliveries + 1}, entry);
+    group.put_pending(id, {consumer, now_ms, entry.delivery_count + 1}, entry);
   }
 }
 
 inline void xreadgroup(WriteCall& call) {
-  const auto xread_arguments = stream_arguments::xread_arguments(call.args, true, call.reply);
-  if (!xread_arguments || call.checking()) return;
+  const auto xread_arguments = stream_arguments::parse_xread(call.args, true, call.reply);
+  if (!xread_arguments || call.is_validating()) return;
   const std::size_t streams = xread_arguments->keys.size();
   // Validate all streams first, so that an error leaves all of them unchanged.
   for (std::size_t i = 0; i < streams && streams > 1; ++i) {
@@ -372,13 +374,13 @@ inline void xreadgroup(WriteCall& call) {
 // ---- Pending entries ----------------------------------------------------------------------------
 
 inline void xack(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedStream stream(call, call.args[1]);
   if (stream.is_refused()) return;
   if (!stream.existed()) return call.reply.integer(0);
   ConsumerGroup group(*stream, call.args[2]);
   if (!group.exists()) return call.reply.integer(0);
-  const auto ids = stream_arguments::ids(call.reply, call.args.subspan(3));
+  const auto ids = stream_arguments::parse_ids_or_reply(call.reply, call.args.subspan(3));
   if (!ids) return;
   std::int64_t count = 0;
   for (const StreamId& id : *ids) count += group.acknowledge(id) ? 1 : 0;
@@ -390,20 +392,25 @@ inline void xack(WriteCall& call) {
 
 struct ClaimOptions {
   std::uint64_t min_idle_ms = 0;
-  bool returns_only_ids = false;                   // true if JUSTID was given
-  bool force = false;                              // FORCE: also claim entries that are not pending
-  std::optional<std::uint64_t> delivered_ms = {};  // delivery time to set (IDLE or TIME)
-  std::optional<std::uint64_t> deliveries = {};    // delivery count to set (RETRYCOUNT)
+  bool returns_only_ids = false;  // true if JUSTID was given
+  bool force = false;             // FORCE: also claim entries that are not pending
+  std::optional<std::uint64_t> delivery_time_ms = {};  // delivery time to set (IDLE or TIME)
+  std::optional<std::uint64_t> delivery_count = {};    // delivery count to set (RETRYCOUNT)
 };
 
 // Transfers pending entries of a group to a consumer, for XCLAIM and XAUTOCLAIM.
-class Claimer {
+class PendingEntryClaimer {
  public:
-  Claimer(WriteCall& call, Stream& stream, ConsumerGroup& group, const ClaimOptions& options)
-      : call_(call), stream_(stream), group_(group), options_(options), entries_(call.reply) {}
+  PendingEntryClaimer(WriteCall& call, Stream& stream, ConsumerGroup& group,
+                      const ClaimOptions& options)
+      : call_(call),
+        stream_(stream),
+        group_(group),
+        options_(options),
+        claimed_entries_(call.reply) {}
 
   // Returns the claimed entries, encoded for the reply.
-  [[nodiscard]] BufferedArray& entries() { return entries_; }
+  [[nodiscard]] BufferedArray& claimed_entries() { return claimed_entries_; }
 
   // The outcome of an attempt to claim one stream entry.
   enum class Result : std::uint8_t { kClaimed, kSkipped, kDeleted };
@@ -420,15 +427,16 @@ class Claimer {
     if (pending_entry && elapsed_ms(pending_entry->delivered_ms, now_ms) < options_.min_idle_ms) {
       return Result::kSkipped;
     }
-    options_.returns_only_ids ? reply_id(entries_.next(), id)
-                              : reply_entry(entries_.next(), id, *fields);
-    if (!consumer_number_) consumer_number_ = group_.add_consumer(call_.args[3], now_ms, now_ms);
+    options_.returns_only_ids ? reply_id(claimed_entries_.begin_element(), id)
+                              : reply_entry(claimed_entries_.begin_element(), id, *fields);
+    if (!consumer_number_)
+      consumer_number_ = group_.add_or_touch_consumer(call_.args[3], now_ms, now_ms);
     PendingEntry entry = pending_entry.value_or(PendingEntry{0, 0, 1});
     entry.consumer = *consumer_number_;
-    entry.delivered_ms = options_.delivered_ms.value_or(now_ms);
-    entry.deliveries =
-        options_.deliveries.value_or(entry.deliveries + (options_.returns_only_ids ? 0 : 1));
-    group_.assign(id, entry, pending_entry);
+    entry.delivered_ms = options_.delivery_time_ms.value_or(now_ms);
+    entry.delivery_count = options_.delivery_count.value_or(entry.delivery_count +
+                                                            (options_.returns_only_ids ? 0 : 1));
+    group_.put_pending(id, entry, pending_entry);
     return Result::kClaimed;
   }
 
@@ -437,14 +445,14 @@ class Claimer {
   Stream& stream_;
   ConsumerGroup& group_;
   const ClaimOptions& options_;
-  BufferedArray entries_;
+  BufferedArray claimed_entries_;
   std::optional<std::uint32_t> consumer_number_;
 };
 
 // Parses the min-idle-time of XCLAIM or XAUTOCLAIM.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<std::uint64_t> parse_min_idle(const WriteCall& call,
-                                                   std::string_view command) {
+inline std::optional<std::uint64_t> parse_min_idle_ms(const WriteCall& call,
+                                                      std::string_view command) {
   const auto idle = resp::parse_integer(call.args[4]);
   if (idle) return static_cast<std::uint64_t>(std::max<std::int64_t>(*idle, 0));
   call.reply.error("ERR Invalid min-idle-time argument for " + std::string(command));
@@ -463,7 +471,7 @@ inline std::optional<ConsumerGroup> open_group_for_claim(const WriteCall& call,
   return std::nullopt;
 }
 
-struct ClaimArguments {
+struct XclaimArguments {
   ClaimOptions options = {};
   std::vector<StreamId> ids = {};
   StreamId last_id = {};  // LASTID: raises the group's last delivered id to this id
@@ -471,7 +479,7 @@ struct ClaimArguments {
 
 // Parses one option of XCLAIM and advances `at` past it.
 // On failure, writes an error reply and returns false.
-inline bool parse_claim_option(const WriteCall& call, std::size_t& at, ClaimArguments& parsed) {
+inline bool parse_xclaim_option(const WriteCall& call, std::size_t& at, XclaimArguments& parsed) {
   const std::string_view name = call.args[at++];
   const auto is_option = [&](std::string_view option) {
     return equals_ignoring_case(name, option);
@@ -482,7 +490,7 @@ inline bool parse_claim_option(const WriteCall& call, std::size_t& at, ClaimArgu
     return true;
   }
   if (has_next && is_option("lastid")) {
-    const auto last_id = stream_arguments::id(call.reply, call.args[at++]);
+    const auto last_id = stream_arguments::parse_id_or_reply(call.reply, call.args[at++]);
     parsed.last_id = last_id.value_or(StreamId{});
     return last_id.has_value();
   }
@@ -500,8 +508,8 @@ inline bool parse_claim_option(const WriteCall& call, std::size_t& at, ClaimArgu
   }
   const auto now_ms = static_cast<std::int64_t>(call.keys->now_ms());
   if (is_option("retrycount")) {
-    parsed.options.deliveries.reset();
-    if (*number >= 0) parsed.options.deliveries = static_cast<std::uint64_t>(*number);
+    parsed.options.delivery_count.reset();
+    if (*number >= 0) parsed.options.delivery_count = static_cast<std::uint64_t>(*number);
     return true;
   }
   // Clamp a delivery time in the future to the current time, because the client's clock may be
@@ -511,19 +519,19 @@ inline bool parse_claim_option(const WriteCall& call, std::size_t& at, ClaimArgu
     delivered_ms = now_ms;
   if (delivered_ms < 0 || (delivered_ms > now_ms && !call.keys->is_import_batch()))
     delivered_ms = now_ms;
-  parsed.options.delivered_ms = static_cast<std::uint64_t>(delivered_ms);
+  parsed.options.delivery_time_ms = static_cast<std::uint64_t>(delivered_ms);
   return true;
 }
 
 // Implements XCLAIM. Its options begin at the first argument that is not a valid id.
 inline void xclaim(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedStream stream(call, call.args[1]);
   auto group = open_group_for_claim(call, stream);
   if (!group) return;
-  const auto min_idle_ms = parse_min_idle(call, "XCLAIM");
+  const auto min_idle_ms = parse_min_idle_ms(call, "XCLAIM");
   if (!min_idle_ms) return;
-  ClaimArguments parsed;
+  XclaimArguments parsed;
   parsed.options.min_idle_ms = *min_idle_ms;
   std::size_t at = 5;
   for (; at < call.args.size(); ++at) {
@@ -532,18 +540,18 @@ inline void xclaim(WriteCall& call) {
     parsed.ids.push_back(*id);
   }
   while (at < call.args.size()) {
-    if (!parse_claim_option(call, at, parsed)) return;
+    if (!parse_xclaim_option(call, at, parsed)) return;
   }
-  const bool advances_last_id = parsed.last_id > group->last_id();
-  if (advances_last_id) group->set(parsed.last_id, group->entries_read());
+  const bool advances_last_id = parsed.last_id > group->last_delivered_id();
+  if (advances_last_id) group->create_or_update(parsed.last_id, group->entries_read());
   touch_consumer(call, call.args[1], *group, call.args[3]);
-  Claimer claimer(call, *stream, *group, parsed.options);
+  PendingEntryClaimer claimer(call, *stream, *group, parsed.options);
   for (const StreamId& id : parsed.ids) {
-    if (claimer.entries().is_full()) break;
-    claimer.claim(id, group->pending(id));
+    if (claimer.claimed_entries().is_full()) break;
+    claimer.claim(id, group->find_pending(id));
   }
   stream.save();
-  claimer.entries().write_to(call.reply);
+  claimer.claimed_entries().write_to(call.reply);
 }
 
 // The arguments of XAUTOCLAIM.
@@ -556,12 +564,12 @@ struct XautoclaimArguments {
 // Parses the arguments of XAUTOCLAIM. On failure, writes an error reply and returns nullopt.
 inline std::optional<XautoclaimArguments> parse_xautoclaim(const WriteCall& call) {
   constexpr std::int64_t kMaxCount = std::numeric_limits<std::int64_t>::max() / 16;
-  const auto min_idle_ms = parse_min_idle(call, "XAUTOCLAIM");
+  const auto min_idle_ms = parse_min_idle_ms(call, "XAUTOCLAIM");
   if (!min_idle_ms) return std::nullopt;
   XautoclaimArguments parsed;
   parsed.options.min_idle_ms = *min_idle_ms;
-  const auto start_id =
-      stream_arguments::parse_bound(call.reply, call.args[5], stream_arguments::RangeEnd::kFirst);
+  const auto start_id = stream_arguments::parse_range_bound(call.reply, call.args[5],
+                                                            stream_arguments::RangeEnd::kFirst);
   if (!start_id) return std::nullopt;
   parsed.start_id = *start_id;
   for (std::size_t i = 6; i < call.args.size(); ++i) {
@@ -588,7 +596,7 @@ inline std::vector<std::pair<StreamId, PendingEntry>> next_pending_batch(Consume
                                                                          const StreamId& start_id,
                                                                          std::uint64_t count) {
   std::vector<std::pair<StreamId, PendingEntry>> found;
-  group.visit_pending(start_id, kLastStreamId, {},
+  group.visit_pending(start_id, kMaxStreamId, {},
                       [&](const StreamId& id, const PendingEntry& entry) {
                         found.emplace_back(id, entry);
                         return found.size() <= count;
@@ -601,18 +609,18 @@ inline void xautoclaim(WriteCall& call) {
   constexpr std::uint64_t kAttemptsPerClaim = 10;
   constexpr std::uint64_t kBatchSize = 128;
   const auto parsed = parse_xautoclaim(call);
-  if (!parsed || call.checking()) return;
+  if (!parsed || call.is_validating()) return;
   ChangedStream stream(call, call.args[1]);
   auto group = open_group_for_claim(call, stream);
   if (!group) return;
   touch_consumer(call, call.args[1], *group, call.args[3]);
-  Claimer claimer(call, *stream, *group, parsed->options);
+  PendingEntryClaimer claimer(call, *stream, *group, parsed->options);
   std::vector<StreamId> deleted_ids;
   std::uint64_t attempts = kAttemptsPerClaim * parsed->count;
   std::optional<StreamId> start_id = parsed->start_id;
   const auto may_continue = [&] {
-    return attempts > 0 && claimer.entries().count() + deleted_ids.size() < parsed->count &&
-           !claimer.entries().is_full();
+    return attempts > 0 && claimer.claimed_entries().count() + deleted_ids.size() < parsed->count &&
+           !claimer.claimed_entries().is_full();
   };
   while (start_id && may_continue()) {
     const auto pending = next_pending_batch(*group, *start_id, std::min(attempts, kBatchSize));
@@ -626,13 +634,14 @@ inline void xautoclaim(WriteCall& call) {
         break;
       }
       --attempts;
-      if (claimer.claim(id, entry) == Claimer::Result::kDeleted) deleted_ids.push_back(id);
+      if (claimer.claim(id, entry) == PendingEntryClaimer::Result::kDeleted)
+        deleted_ids.push_back(id);
     }
   }
   stream.save();
   call.reply.array(3);
   reply_id(call.reply, start_id.value_or(StreamId{}));
-  claimer.entries().write_to(call.reply);
+  claimer.claimed_entries().write_to(call.reply);
   call.reply.array(deleted_ids.size());
   for (const StreamId& id : deleted_ids) reply_id(call.reply, id);
 }
@@ -640,7 +649,7 @@ inline void xautoclaim(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kXgroupCommands = in_group("stream", std::to_array<Command>({
+inline constexpr auto kXgroupCommands = with_default_group("stream", std::to_array<Command>({
     {.name = "xgroup|create", .write = &xgroup_create, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {2, 2, 1, "RW insert"}, .since = "5.0.0", .complexity = "O(1)",
      .summary = "Creates a consumer group",
@@ -664,7 +673,7 @@ inline constexpr auto kXgroupCommands = in_group("stream", std::to_array<Command
      .arguments = "key groupname (id: id | new_id='$') [ENTRIESREAD entries_read=integer]"},
 }));
 
-inline constexpr auto kTable = in_group("stream", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("stream", std::to_array<Command>({
     {.name = "xack", .write = &xack, .arity = -4, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
      .complexity = "O(N log M) where N is the number of ids and M the number of pending entries",
@@ -691,8 +700,8 @@ inline constexpr auto kTable = in_group("stream", std::to_array<Command>({
      .summary = "Returns entries that nobody in the consumer group was given; can wait until there "
          "is one",
      .arguments = "(GROUP group_consumer: group consumer) [COUNT count] [BLOCK milliseconds] "
-         "[NOACK] (STREAMS streams: key ... id ...)", .block_timeout = &stream_arguments::block_ms,
-     .shares_with = &stream_arguments::consumer_group_of, .resp2 = Resp2Form::kPairsByKey},
+         "[NOACK] (STREAMS streams: key ... id ...)", .block_timeout = &stream_arguments::block_timeout_ms,
+     .consumer_group_of = &stream_arguments::consumer_group_of, .resp2 = Resp2Conversion::kPairsByKey},
 }));
 // clang-format on
 

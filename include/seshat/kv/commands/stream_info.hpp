@@ -37,7 +37,7 @@ struct XpendingQuery {
 };
 
 // Parses the extended form of XPENDING. On failure, writes an error reply and returns nullopt.
-inline std::optional<XpendingQuery> parse_pending_query(Args args, resp::Writer& reply) {
+inline std::optional<XpendingQuery> parse_xpending_query(Args args, resp::Writer& reply) {
   const auto refuse = [&reply] {
     reply.error(arguments::kSyntaxError);
     return std::nullopt;
@@ -46,20 +46,20 @@ inline std::optional<XpendingQuery> parse_pending_query(Args args, resp::Writer&
   XpendingQuery query;
   std::size_t at = 3;
   if (equals_ignoring_case(args[3], "idle")) {
-    const auto idle = arguments::integer(reply, args[4]);
+    const auto idle = arguments::parse_integer_or_reply(reply, args[4]);
     if (!idle) return std::nullopt;
     if (args.size() < 8) return refuse();
     query.min_idle_ms = static_cast<std::uint64_t>(std::max<std::int64_t>(*idle, 0));
     at = 5;
   }
-  const auto count = arguments::integer(reply, args[at + 2]);
+  const auto count = arguments::parse_integer_or_reply(reply, args[at + 2]);
   if (!count) return std::nullopt;
   query.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
   const auto first_id =
-      stream_arguments::parse_bound(reply, args[at], stream_arguments::RangeEnd::kFirst);
+      stream_arguments::parse_range_bound(reply, args[at], stream_arguments::RangeEnd::kFirst);
   if (!first_id) return std::nullopt;
   const auto last_id =
-      stream_arguments::parse_bound(reply, args[at + 1], stream_arguments::RangeEnd::kLast);
+      stream_arguments::parse_range_bound(reply, args[at + 1], stream_arguments::RangeEnd::kLast);
   if (!last_id) return std::nullopt;
   query.first_id = *first_id;
   query.last_id = *last_id;
@@ -73,7 +73,7 @@ class ConsumerNameCache {
  public:
   explicit ConsumerNameCache(ConsumerGroup& group) : group_(group) {}
   [[nodiscard]] const std::string& name_of(std::uint32_t consumer) {
-    if (consumer != cached_consumer_number_) cached_name_ = group_.name_of(consumer);
+    if (consumer != cached_consumer_number_) cached_name_ = group_.consumer_name(consumer);
     cached_consumer_number_ = consumer;
     return cached_name_;
   }
@@ -91,7 +91,7 @@ inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
   const std::size_t begin = reply.size();
   for (const Direction end : {Direction::kForward, Direction::kBackward}) {
     group.visit_pending(
-        {}, kLastStreamId, {},
+        {}, kMaxStreamId, {},
         [&](const StreamId& id, const PendingEntry&) {
           reply_id(reply, id);
           return false;
@@ -107,7 +107,7 @@ inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
   group.visit_consumers([&](std::string_view name, const collections::Consumer& consumer) {
     const std::uint64_t count = group.pending_count(consumer.number);
     if (count == 0) return true;
-    resp::Writer& next = consumers.next();
+    resp::Writer& next = consumers.begin_element();
     next.array(2);
     next.bulk(name);
     next.bulk(std::to_string(count));
@@ -120,7 +120,7 @@ inline void reply_pending_entries(const ReadCall& call, ConsumerGroup& group,
                                   const XpendingQuery& query, resp::Writer& reply) {
   ConsumerGroup::ConsumerFilter consumer;
   if (query.consumer) {
-    const auto consumer_state = group.consumer(*query.consumer);
+    const auto consumer_state = group.find_consumer(*query.consumer);
     if (!consumer_state) return reply.array(0);
     consumer = consumer_state->number;
   }
@@ -130,12 +130,12 @@ inline void reply_pending_entries(const ReadCall& call, ConsumerGroup& group,
   const auto show = [&](const StreamId& id, const PendingEntry& entry) {
     const std::uint64_t idle_ms = elapsed_ms(entry.delivered_ms, now_ms);
     if (idle_ms < query.min_idle_ms) return true;
-    resp::Writer& next = entries.next();
+    resp::Writer& next = entries.begin_element();
     next.array(4);
     reply_id(next, id);
     next.bulk(names.name_of(entry.consumer));
     reply_count(next, idle_ms);
-    reply_count(next, entry.deliveries);
+    reply_count(next, entry.delivery_count);
     return entries.count() < query.count && entries.size_bytes() <= call.budget.memory_bytes;
   };
   if (query.count > 0) group.visit_pending(query.first_id, query.last_id, consumer, show);
@@ -145,9 +145,9 @@ inline void reply_pending_entries(const ReadCall& call, ConsumerGroup& group,
 inline Lookup xpending(const ReadCall& call, resp::Writer& reply) {
   const bool is_summary = call.args.size() == 3;
   std::optional<XpendingQuery> query;
-  if (!is_summary) query = parse_pending_query(call.args, reply);
+  if (!is_summary) query = parse_xpending_query(call.args, reply);
   if (!is_summary && !query) return Lookup::kFound;
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Stream* stream = in.open<ValueType::kStream>(call.args[1]);
     std::optional<ConsumerGroup> group;
     if (stream != nullptr) group.emplace(*stream, call.args[2]);
@@ -166,12 +166,12 @@ inline void reply_count_or_null(resp::Writer& reply, const std::optional<std::ui
 }
 
 // Replies with the number of entries not yet delivered to the group, or null if it is unknown.
-inline void reply_lag(Stream& stream, const ConsumerGroup& group, resp::Writer& reply) {
-  const std::uint64_t added = stream.head().added;
+inline void reply_group_lag(Stream& stream, const ConsumerGroup& group, resp::Writer& reply) {
+  const std::uint64_t added = stream.metadata().entries_added;
   if (added == 0) return reply.integer(0);
   ConsumerGroup::EntriesRead read = group.entries_read();
-  if (!read || stream.has_gap_from(group.last_id()))
-    read = stream.entries_added_up_to(group.last_id());
+  if (!read || stream.has_deletions_from(group.last_delivered_id()))
+    read = stream.entries_added_up_to(group.last_delivered_id());
   if (!read) return reply.null();
   reply.integer(static_cast<std::int64_t>(added - *read));
 }
@@ -179,7 +179,7 @@ inline void reply_lag(Stream& stream, const ConsumerGroup& group, resp::Writer& 
 // Writes the fields that XINFO STREAM and XINFO STREAM FULL have in common. Seshat has no radix
 // tree, so the radix-tree fields are estimates of what Redis would report for small entries.
 inline void describe_stream_metadata(Stream& stream, resp::Writer& reply) {
-  const Stream::Head& head = stream.head();
+  const Stream::Metadata& head = stream.metadata();
   const std::uint64_t nodes =
       (head.length + Stream::kTrimBlockEntries - 1) / Stream::kTrimBlockEntries;
   reply.field("length", head.length);
@@ -188,10 +188,10 @@ inline void describe_stream_metadata(Stream& stream, resp::Writer& reply) {
   reply.bulk("last-generated-id");
   reply_id(reply, head.last_id);
   reply.bulk("max-deleted-entry-id");
-  reply_id(reply, head.deleted_id);
-  reply.field("entries-added", head.added);
+  reply_id(reply, head.max_deleted_id);
+  reply.field("entries-added", head.entries_added);
   reply.bulk("recorded-first-entry-id");
-  reply_id(reply, stream.first_id());
+  reply_id(reply, stream.first_entry_id());
 }
 
 inline void describe_stream_summary(Stream& stream, resp::Writer& reply) {
@@ -214,21 +214,21 @@ inline void describe_stream_summary(Stream& stream, resp::Writer& reply) {
 
 // Writes the "pel-count" and "pending" fields of XINFO STREAM FULL for a group or one consumer.
 // Lists up to `count` entries, or all if `count` is 0.
-inline void describe_pending(CollectionReader& in, ConsumerGroup& group,
-                             ConsumerGroup::ConsumerFilter consumer, std::uint64_t count,
-                             resp::Writer& reply) {
+inline void describe_pending_entries(CollectionReader& in, ConsumerGroup& group,
+                                     ConsumerGroup::ConsumerFilter consumer, std::uint64_t count,
+                                     resp::Writer& reply) {
   reply.field("pel-count", group.pending_count(consumer));
   reply.bulk("pending");
   ConsumerNameCache names(group);
   BufferedArray entries(reply);
-  group.visit_pending({}, kLastStreamId, consumer,
+  group.visit_pending({}, kMaxStreamId, consumer,
                       [&](const StreamId& id, const PendingEntry& entry) {
-                        resp::Writer& next = entries.next();
+                        resp::Writer& next = entries.begin_element();
                         next.array(consumer ? 3 : 4);
                         reply_id(next, id);
                         if (!consumer) next.bulk(names.name_of(entry.consumer));
                         reply_count(next, entry.delivered_ms);
-                        reply_count(next, entry.deliveries);
+                        reply_count(next, entry.delivery_count);
                         return entries.count() != count && in.charge_element(0);
                       });
   entries.write_to(reply);
@@ -237,11 +237,11 @@ inline void describe_pending(CollectionReader& in, ConsumerGroup& group,
 // Writes a consumer group's XINFO fields "last-delivered-id", "entries-read" and "lag".
 inline void describe_group_progress(Stream& stream, ConsumerGroup& group, resp::Writer& reply) {
   reply.bulk("last-delivered-id");
-  reply_id(reply, group.last_id());
+  reply_id(reply, group.last_delivered_id());
   reply.bulk("entries-read");
   reply_count_or_null(reply, group.entries_read());
   reply.bulk("lag");
-  reply_lag(stream, group, reply);
+  reply_group_lag(stream, group, reply);
 }
 
 inline void describe_group(CollectionReader& in, Stream& stream, std::string_view name,
@@ -250,20 +250,20 @@ inline void describe_group(CollectionReader& in, Stream& stream, std::string_vie
   reply.map(7);
   reply.field("name", name);
   describe_group_progress(stream, group, reply);
-  describe_pending(in, group, {}, count, reply);
+  describe_pending_entries(in, group, {}, count, reply);
   reply.bulk("consumers");
   BufferedArray consumers(reply);
   group.visit_consumers(
       [&](std::string_view consumer, const collections::Consumer& consumer_state) {
-        resp::Writer& next = consumers.next();
+        resp::Writer& next = consumers.begin_element();
         next.map(5);
         next.field("name", consumer);
         next.field("seen-time", consumer_state.seen_ms);
         next.field("active-time", consumer_state.active_ms == 0
                                       ? -1
                                       : static_cast<std::int64_t>(consumer_state.active_ms));
-        describe_pending(in, group, consumer_state.number, count, next);
-        return in.has_room();
+        describe_pending_entries(in, group, consumer_state.number, count, next);
+        return in.is_within_memory_limit();
       });
   consumers.write_to(reply);
 }
@@ -279,7 +279,7 @@ inline void describe_stream_full(CollectionReader& in, Stream& stream, std::uint
   reply.array(static_cast<std::size_t>(group_count(stream)));
   visit_groups(stream, [&](std::string_view name) {
     describe_group(in, stream, name, count, reply);
-    return in.has_room();
+    return in.is_within_memory_limit();
   });
 }
 
@@ -289,18 +289,18 @@ inline std::optional<std::uint64_t> parse_xinfo_full_count(Args args, resp::Writ
   constexpr std::uint64_t kDefaultCount = 10;
   const bool has_count = args.size() == 6 && equals_ignoring_case(args[4], "count");
   if (!equals_ignoring_case(args[3], "full") || (args.size() != 4 && !has_count)) {
-    reply.error(syntax_error("XINFO", args[1]));
+    reply.error(subcommand_syntax_error("XINFO", args[1]));
     return std::nullopt;
   }
   if (!has_count) return kDefaultCount;
-  const auto count = arguments::integer(reply, args[5]);
+  const auto count = arguments::parse_integer_or_reply(reply, args[5]);
   if (!count) return std::nullopt;
   return *count < 0 ? kDefaultCount : static_cast<std::uint64_t>(*count);
 }
 
 // Implements XINFO STREAM. As in Redis, a missing key is reported before invalid options.
 inline Lookup xinfo_stream(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Stream* stream = in.open<ValueType::kStream>(call.args[2]);
     if (stream == nullptr) return reply.error("ERR no such key");
     if (call.args.size() == 3) return describe_stream_summary(*stream, reply);
@@ -311,7 +311,7 @@ inline Lookup xinfo_stream(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup xinfo_groups(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Stream* stream = in.open<ValueType::kStream>(call.args[2]);
     if (stream == nullptr) return reply.error("ERR no such key");
     reply.array(static_cast<std::size_t>(group_count(*stream)));
@@ -322,13 +322,13 @@ inline Lookup xinfo_groups(const ReadCall& call, resp::Writer& reply) {
       reply.field("consumers", group.consumer_count());
       reply.field("pending", group.pending_count());
       describe_group_progress(*stream, group, reply);
-      return in.has_room();
+      return in.is_within_memory_limit();
     });
   });
 }
 
 inline Lookup xinfo_consumers(const ReadCall& call, resp::Writer& reply) {
-  return answer_from(call, reply, [&](CollectionReader& in) {
+  return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Stream* stream = in.open<ValueType::kStream>(call.args[2]);
     if (stream == nullptr) return reply.error("ERR no such key");
     ConsumerGroup group(*stream, call.args[3]);
@@ -343,7 +343,7 @@ inline Lookup xinfo_consumers(const ReadCall& call, resp::Writer& reply) {
       reply.bulk("inactive");
       consumer.active_ms == 0 ? reply.integer(-1)
                               : reply_count(reply, elapsed_ms(consumer.active_ms, now_ms));
-      return in.has_room();
+      return in.is_within_memory_limit();
     });
   });
 }
@@ -351,7 +351,7 @@ inline Lookup xinfo_consumers(const ReadCall& call, resp::Writer& reply) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kXinfoCommands = in_group("stream", std::to_array<Command>({
+inline constexpr auto kXinfoCommands = with_default_group("stream", std::to_array<Command>({
     {.name = "xinfo|consumers", .read = &xinfo_consumers, .arity = 4,
      .flags = kReadOnly | kReturnsValues, .keys = {2, 2, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of consumers",
@@ -366,7 +366,7 @@ inline constexpr auto kXinfoCommands = in_group("stream", std::to_array<Command>
      .summary = "Describes a stream", .arguments = "key [full: FULL [COUNT count]]"},
 }));
 
-inline constexpr auto kStreamInfoTable = in_group("stream", std::to_array<Command>({
+inline constexpr auto kStreamInfoTable = with_default_group("stream", std::to_array<Command>({
     {.name = "xinfo", .arity = -2, .since = "5.0.0", .complexity = "Depends on subcommand.",
      .summary = "A container for commands that describe streams", .subcommands = kXinfoCommands},
     {.name = "xpending", .read = &xpending, .arity = -3, .flags = kReadOnly | kReturnsValues,
@@ -374,7 +374,7 @@ inline constexpr auto kStreamInfoTable = in_group("stream", std::to_array<Comman
      .complexity = "O(N) where N is the number of entries looked at, or of consumers",
      .summary = "Lists entries that a consumer group was given and has not acknowledged",
      .arguments = "key group [filters: [IDLE@6.2.0 min-idle-time=integer] start=string end=string "
-         "count [consumer]]", .resp2 = Resp2Form::kEndsWithNullArray},
+         "count [consumer]]", .resp2 = Resp2Conversion::kEndsWithNullArray},
 }));
 // clang-format on
 

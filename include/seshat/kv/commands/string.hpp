@@ -50,8 +50,8 @@ class CommonSubsequence {
   [[nodiscard]] static bool fits_size_limit(std::string_view first, std::string_view second) {
     // Limit on the product of the two lengths. Redis has the same limit: its table has 4 bytes per
     // cell and may take 512 MB.
-    constexpr std::size_t kMaxBytePairs = 128U << 20;
-    return (first.size() + 1) <= kMaxBytePairs / (second.size() + 1) &&
+    constexpr std::size_t kMaxLengthProduct = 128U << 20;
+    return (first.size() + 1) <= kMaxLengthProduct / (second.size() + 1) &&
            table_bytes(first, second) <= kMaxTableBytes;
   }
   // Returns whether computing the LCS takes less than a millisecond.
@@ -152,32 +152,33 @@ class CommonSubsequence {
 
 namespace seshat::string_commands {
 
-using arguments::fits;
+using arguments::check_value_size;
 using arguments::kNotAFloat;
 using arguments::kNotAnInteger;
 using arguments::kSyntaxError;
-using arguments::refuses;
+using arguments::reply_if_not_string;
 
 // ---- Options of SET and GETEX
 
 struct SetOptions {
   bool nx = false;
   bool xx = false;
-  bool get = false;  // GET: reply with the old value
+  bool returns_old_value = false;  // GET: reply with the old value
   bool keep_ttl = false;
   bool persist = false;
   std::optional<std::string_view> if_equal;      // IFEQ: the old value must equal this string
   std::optional<std::string_view> if_not_equal;  // IFNE: the old value must differ from this string
-  std::optional<ExpireTime> expire;
+  std::optional<ExpireTimeArgument> expire;
 };
 
-// Selects which command's options parse_options() accepts.
+// Selects which command's options parse_set_options() accepts.
 enum class OptionSyntax : std::uint8_t { kSet, kGetex };
 
 // Parses the options of SET or GETEX, starting at `args[from]`. Returns false on a syntax error. As
 // in Redis, an expiry time, KEEPTTL and PERSIST are mutually exclusive. NX, XX, IFEQ and IFNE are
 // also mutually exclusive.
-inline bool parse_options(Args args, std::size_t from, OptionSyntax syntax, SetOptions& options) {
+inline bool parse_set_options(Args args, std::size_t from, OptionSyntax syntax,
+                              SetOptions& options) {
   const bool is_set = syntax == OptionSyntax::kSet;
   for (std::size_t i = from; i < args.size(); ++i) {
     const std::string_view name = args[i];
@@ -185,7 +186,7 @@ inline bool parse_options(Args args, std::size_t from, OptionSyntax syntax, SetO
     const bool no_condition =
         !options.nx && !options.xx && !options.if_equal && !options.if_not_equal;
     const bool no_other_ttl = !options.keep_ttl && !options.persist;
-    const std::optional<ExpireTime::Kind> kind = expire_kind_of(name);
+    const std::optional<ExpireTimeArgument::Kind> kind = parse_expire_option(name);
     if (is_set && equals_ignoring_case(name, "nx") && (options.nx || no_condition)) {
       options.nx = true;
     } else if (is_set && equals_ignoring_case(name, "xx") && (options.xx || no_condition)) {
@@ -195,14 +196,14 @@ inline bool parse_options(Args args, std::size_t from, OptionSyntax syntax, SetO
     } else if (is_set && equals_ignoring_case(name, "ifne") && no_condition && has_next) {
       options.if_not_equal = args[++i];
     } else if (is_set && equals_ignoring_case(name, "get")) {
-      options.get = true;
+      options.returns_old_value = true;
     } else if (is_set && equals_ignoring_case(name, "keepttl") && !options.expire) {
       options.keep_ttl = true;
     } else if (!is_set && equals_ignoring_case(name, "persist") && !options.expire) {
       options.persist = true;
     } else if (kind && has_next && no_other_ttl &&
                (!options.expire || options.expire->kind == *kind)) {
-      options.expire = ExpireTime{*kind, args[++i]};
+      options.expire = ExpireTimeArgument{*kind, args[++i]};
     } else {
       return false;
     }
@@ -212,7 +213,7 @@ inline bool parse_options(Args args, std::size_t from, OptionSyntax syntax, SetO
 
 // Returns whether `value` satisfies NX, XX, IFEQ or IFNE. `value` is null if the key does not
 // exist.
-inline bool conditions_hold(const SetOptions& options, const StoredValue* value) {
+inline bool is_set_condition_met(const SetOptions& options, const StoredValue* value) {
   if (options.nx) return value == nullptr;
   if (options.xx) return value != nullptr;
   if (options.if_equal) return value != nullptr && value->data == *options.if_equal;
@@ -220,27 +221,27 @@ inline bool conditions_hold(const SetOptions& options, const StoredValue* value)
   return true;
 }
 
-inline void reply_value(resp::Writer& reply, const StoredValue* value) {
+inline void reply_value_or_null(resp::Writer& reply, const StoredValue* value) {
   if (value == nullptr) return reply.null();
   reply.bulk(value->data);
 }
 
 // Implements SETEX and PSETEX.
-inline void set_with_expiry(WriteCall& call, ExpireTime::Kind kind) {
-  const auto expires_at_ms = expire_time(call, ExpireTime{kind, call.args[2]});
-  if (!expires_at_ms || call.checking()) return;
+inline void set_with_expiry(WriteCall& call, ExpireTimeArgument::Kind kind) {
+  const auto expires_at_ms = parse_expiry_ms(call, ExpireTimeArgument{kind, call.args[2]});
+  if (!expires_at_ms || call.is_validating()) return;
   call.keys->put(call.args[1], call.args[3], expires_at_ms);
   call.reply.simple_string("OK");
 }
 
 inline void increment_by(WriteCall& call, std::int64_t increment) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   std::int64_t number = 0;
   std::optional<std::uint64_t> expires_at_ms;
   // Read only the start of the value: no valid 64-bit integer has this many characters.
   constexpr std::uint64_t kIntegerReadLimitBytes = 32;
   if (const StoredValue* value = call.keys->get_string(call.args[1], kIntegerReadLimitBytes)) {
-    if (refuses(value, call.reply)) return;
+    if (reply_if_not_string(value, call.reply)) return;
     const auto parsed = resp::parse_integer(value->data);
     if (!parsed) return call.reply.error(kNotAnInteger);
     number = *parsed;
@@ -264,7 +265,7 @@ inline Lookup get(const ReadCall& call, resp::Writer& reply) {
                               [&](String* text) { reply.bulk(text->read_prefix(text->size())); });
   if (lookup == Lookup::kFound) reply.bulk(value.data);
   if (lookup == Lookup::kAbsent) reply.null();
-  return call.answered(lookup);
+  return call.to_read_result(lookup);
 }
 
 // Implements MGET. If a value can't be read, for example because it must first be loaded from disk,
@@ -273,15 +274,16 @@ inline Lookup mget(const ReadCall& call, resp::Writer& reply) {
   const std::size_t begin = reply.size();
   bool fits = true;
   reply.array(call.args.size() - 1);
-  const Lookup lookup = get_strings(call, call.args.subspan(1), [&](const StoredValue* value) {
-    fits = reply.size() - begin <= call.budget.memory_bytes;
-    const bool is_string = value != nullptr && value->type == ValueType::kString;
-    if (fits) is_string ? reply.bulk(value->data) : reply.null();
-    return fits;
-  });
+  const Lookup lookup =
+      visit_string_values(call, call.args.subspan(1), [&](const StoredValue* value) {
+        fits = reply.size() - begin <= call.budget.memory_bytes;
+        const bool is_string = value != nullptr && value->type == ValueType::kString;
+        if (fits) is_string ? reply.bulk(value->data) : reply.null();
+        return fits;
+      });
   if (lookup == Lookup::kFound && fits) return lookup;
   reply.cut_back(begin);
-  if (!fits) call.scratch.is_exceeded = true;
+  if (!fits) call.scratch.is_budget_exceeded = true;
   if (!fits) reply.error("ERR reply too large: ask for fewer keys at once");
   return lookup;
 }
@@ -318,72 +320,72 @@ inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
 // Returns how many bytes of the old value must be read for `options`.
 // IFEQ and IFNE need one byte more than their operand, to detect a longer value.
 [[nodiscard]] inline std::uint64_t old_value_bytes_needed(const SetOptions& options) {
-  if (options.get) return Budget::kUnlimited;
+  if (options.returns_old_value) return Budget::kUnlimited;
   return options.if_equal.value_or(options.if_not_equal.value_or("")).size() + 1;
 }
 
 inline void set(WriteCall& call) {
   SetOptions options;
-  if (!parse_options(call.args, 3, OptionSyntax::kSet, options)) {
+  if (!parse_set_options(call.args, 3, OptionSyntax::kSet, options)) {
     return call.reply.error(kSyntaxError);
   }
   std::optional<std::uint64_t> expires_at_ms;
   if (options.expire) {
-    expires_at_ms = expire_time(call, *options.expire);
+    expires_at_ms = parse_expiry_ms(call, *options.expire);
     if (!expires_at_ms) return;
   }
-  if (call.checking()) return;
-  const bool reads_value = options.get || options.if_equal || options.if_not_equal;
+  if (call.is_validating()) return;
+  const bool reads_value = options.returns_old_value || options.if_equal || options.if_not_equal;
   const StoredValue* before =
       reads_value ? call.keys->get_string(call.args[1], old_value_bytes_needed(options))
                   : call.keys->get(call.args[1]);
-  if (reads_value && refuses(before, call.reply)) return;
-  if (options.get) reply_value(call.reply, before);
-  if (!conditions_hold(options, before)) {
-    if (!options.get) call.reply.null();
+  if (reads_value && reply_if_not_string(before, call.reply)) return;
+  if (options.returns_old_value) reply_value_or_null(call.reply, before);
+  if (!is_set_condition_met(options, before)) {
+    if (!options.returns_old_value) call.reply.null();
     return;
   }
   if (options.keep_ttl && before != nullptr) expires_at_ms = before->expires_at_ms;
   call.keys->put(call.args[1], call.args[2], expires_at_ms);
-  if (!options.get) call.reply.simple_string("OK");
+  if (!options.returns_old_value) call.reply.simple_string("OK");
 }
 
 inline void setnx(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const bool absent = call.keys->get(call.args[1]) == nullptr;
   if (absent) call.keys->put(call.args[1], call.args[2], std::nullopt);
   call.reply.integer(absent ? 1 : 0);
 }
 
 inline void getset(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const StoredValue* before = call.keys->get_string(call.args[1]);
-  if (refuses(before, call.reply)) return;
-  reply_value(call.reply, before);
+  if (reply_if_not_string(before, call.reply)) return;
+  reply_value_or_null(call.reply, before);
   call.keys->put(call.args[1], call.args[2], std::nullopt);
 }
 
 inline void getdel(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const StoredValue* value = call.keys->get_string(call.args[1]);
-  if (refuses(value, call.reply)) return;
-  reply_value(call.reply, value);
+  if (reply_if_not_string(value, call.reply)) return;
+  reply_value_or_null(call.reply, value);
   if (value != nullptr) (void)call.keys->erase(call.args[1]);
 }
 
 // Implements GETEX. As in Redis, an invalid expiry time is an error only if the key exists.
 inline void getex(WriteCall& call) {
   SetOptions options;
-  if (!parse_options(call.args, 2, OptionSyntax::kGetex, options)) {
+  if (!parse_set_options(call.args, 2, OptionSyntax::kGetex, options)) {
     return call.reply.error(kSyntaxError);
   }
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const StoredValue* value = call.keys->get_string(call.args[1]);
   if (value == nullptr) return call.reply.null();
-  if (refuses(value, call.reply)) return;
+  if (reply_if_not_string(value, call.reply)) return;
   std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
   if (options.expire) {
-    expires_at_ms = expire_time(call, *options.expire);
+    expires_at_ms = parse_expiry_ms(call, *options.expire);
     if (!expires_at_ms) return;
   }
   if (options.persist) expires_at_ms.reset();
@@ -401,41 +403,41 @@ inline void delex(WriteCall& call) {
   } else if (call.args.size() != 2) {
     return call.reply.error(kSyntaxError);
   }
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const bool reads_value = call.args.size() > 2;
   const StoredValue* value =
       reads_value ? call.keys->get_string(call.args[1], old_value_bytes_needed(options))
                   : call.keys->get(call.args[1]);
-  if (reads_value && refuses(value, call.reply)) return;
-  const bool should_delete = value != nullptr && conditions_hold(options, value);
+  if (reads_value && reply_if_not_string(value, call.reply)) return;
+  const bool should_delete = value != nullptr && is_set_condition_met(options, value);
   if (should_delete) (void)call.keys->erase(call.args[1]);
   call.reply.integer(should_delete ? 1 : 0);
 }
 
 inline void delifeq(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const StoredValue* value = call.keys->get_string(call.args[1], call.args[2].size() + 1);
-  if (refuses(value, call.reply)) return;
+  if (reply_if_not_string(value, call.reply)) return;
   call.reply.integer(
       value != nullptr && value->data == call.args[2] && call.keys->erase(call.args[1]) ? 1 : 0);
 }
 
 inline void msetex(WriteCall& call) {
   const auto count =
-      arguments::parse_at_least(call.reply, call.args[1], 1, "ERR invalid numkeys value");
+      arguments::parse_integer_at_least(call.reply, call.args[1], 1, "ERR invalid numkeys value");
   if (!count) return;
   const std::size_t words = 2 * static_cast<std::size_t>(*count);
   if (words > call.args.size() - 2) return call.reply.error("ERR wrong number of key-value pairs");
   const Args pairs = call.args.subspan(2, words);
   SetOptions options;
-  if (!parse_options(call.args, 2 + words, OptionSyntax::kSet, options) || options.get ||
-      options.if_equal || options.if_not_equal) {
+  if (!parse_set_options(call.args, 2 + words, OptionSyntax::kSet, options) ||
+      options.returns_old_value || options.if_equal || options.if_not_equal) {
     return call.reply.error(kSyntaxError);
   }
-  const auto expires_at_ms = options.expire ? expire_time(call, *options.expire) : std::nullopt;
-  if ((options.expire && !expires_at_ms) || call.checking()) return;
+  const auto expires_at_ms = options.expire ? parse_expiry_ms(call, *options.expire) : std::nullopt;
+  if ((options.expire && !expires_at_ms) || call.is_validating()) return;
   for (std::size_t i = 0; (options.nx || options.xx) && i < words; i += 2) {
-    if (!conditions_hold(options, call.keys->get(pairs[i]))) return call.reply.integer(0);
+    if (!is_set_condition_met(options, call.keys->get(pairs[i]))) return call.reply.integer(0);
   }
   for (std::size_t i = 0; i < words; i += 2) {
     const StoredValue* kept = options.keep_ttl ? call.keys->get(pairs[i]) : nullptr;
@@ -445,8 +447,8 @@ inline void msetex(WriteCall& call) {
 }
 
 inline void mset(WriteCall& call) {
-  if (call.args.size() % 2 == 0) return call.reply.error(wrong_arity_text("mset"));
-  if (call.checking()) return;
+  if (call.args.size() % 2 == 0) return call.reply.error(wrong_arity_error("mset"));
+  if (call.is_validating()) return;
   for (std::size_t i = 1; i < call.args.size(); i += 2) {
     call.keys->put(call.args[i], call.args[i + 1], std::nullopt);
   }
@@ -454,8 +456,8 @@ inline void mset(WriteCall& call) {
 }
 
 inline void msetnx(WriteCall& call) {
-  if (call.args.size() % 2 == 0) return call.reply.error(wrong_arity_text("msetnx"));
-  if (call.checking()) return;
+  if (call.args.size() % 2 == 0) return call.reply.error(wrong_arity_error("msetnx"));
+  if (call.is_validating()) return;
   for (std::size_t i = 1; i < call.args.size(); i += 2) {
     if (call.keys->get(call.args[i]) != nullptr) return call.reply.integer(0);
   }
@@ -468,25 +470,25 @@ inline void msetnx(WriteCall& call) {
 // ---- Changing a part ----------------------------------------------------------------------------
 
 inline void append(WriteCall& call) {
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   ChangedString text(call);
-  if (text.is_refused() || !fits(call, text->size() + call.args[2].size())) return;
+  if (text.is_refused() || !check_value_size(call, text->size() + call.args[2].size())) return;
   text->write(text->size(), call.args[2]);
   call.reply.integer(static_cast<std::int64_t>(text->size()));
   text.save();
 }
 
 inline void setrange(WriteCall& call) {
-  const auto offset = arguments::integer(call.reply, call.args[2]);
+  const auto offset = arguments::parse_integer_or_reply(call.reply, call.args[2]);
   if (!offset) return;
   if (*offset < 0) return call.reply.error("ERR offset is out of range");
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const std::string_view part = call.args[3];
   ChangedString text(call);
   if (text.is_refused()) return;
   if (part.empty()) return call.reply.integer(static_cast<std::int64_t>(text->size()));
   const auto begin = static_cast<std::uint64_t>(*offset);
-  if (!fits(call, begin + part.size())) return;
+  if (!check_value_size(call, begin + part.size())) return;
   text->write(begin, part);
   call.reply.integer(static_cast<std::int64_t>(text->size()));
   text.save();
@@ -495,12 +497,12 @@ inline void setrange(WriteCall& call) {
 // ---- Counting -----------------------------------------------------------------------------------
 
 inline void incrby(WriteCall& call) {
-  if (const auto increment = arguments::integer(call.reply, call.args[2]))
+  if (const auto increment = arguments::parse_integer_or_reply(call.reply, call.args[2]))
     increment_by(call, *increment);
 }
 
 inline void decrby(WriteCall& call) {
-  const auto decrement = arguments::integer(call.reply, call.args[2]);
+  const auto decrement = arguments::parse_integer_or_reply(call.reply, call.args[2]);
   if (!decrement) return;
   if (*decrement == std::numeric_limits<std::int64_t>::min()) {
     return call.reply.error("ERR decrement would overflow");
@@ -511,17 +513,18 @@ inline void decrby(WriteCall& call) {
 inline void incrbyfloat(WriteCall& call) {
   const std::optional<Decimal> increment = Decimal::parse(call.args[2]);
   if (!increment) return call.reply.error(kNotAFloat);
-  if (call.checking()) return;
+  if (call.is_validating()) return;
   const StoredValue* value = call.keys->get_string(call.args[1]);
-  if (refuses(value, call.reply)) return;
+  if (reply_if_not_string(value, call.reply)) return;
   const std::string_view stored = value != nullptr ? value->data : "0";
-  if (!call.count_work_since(ClusterVersion::k1_1, Decimal::kWorkPerDigit * stored.size())) return;
+  if (!call.count_work_from_version(ClusterVersion::k1_1, Decimal::kWorkPerDigit * stored.size()))
+    return;
   const std::optional<Decimal> before = Decimal::parse(stored);
   if (!before) return call.reply.error(kNotAFloat);
   const std::optional<Decimal> total = sum(*before, *increment);
   if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");
   const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
-  const std::string text = total->text();
+  const std::string text = total->to_string();
   call.keys->put(call.args[1], text, expires_at_ms);
   call.reply.bulk(text);
 }
@@ -536,7 +539,7 @@ struct LcsOptions {
 };
 
 // Parses the options of LCS. On failure, writes an error reply and returns false.
-inline bool parse_lcs(Args options, LcsOptions& parsed, resp::Writer& reply) {
+inline bool parse_lcs_options(Args options, LcsOptions& parsed, resp::Writer& reply) {
   for (std::size_t i = 0; i < options.size(); ++i) {
     if (equals_ignoring_case(options[i], "len")) {
       parsed.returns_only_length = true;
@@ -545,7 +548,7 @@ inline bool parse_lcs(Args options, LcsOptions& parsed, resp::Writer& reply) {
     } else if (equals_ignoring_case(options[i], "withmatchlen")) {
       parsed.with_match_lengths = true;
     } else if (equals_ignoring_case(options[i], "minmatchlen") && i + 1 < options.size()) {
-      const auto min_match_length = arguments::integer(reply, options[++i]);
+      const auto min_match_length = arguments::parse_integer_or_reply(reply, options[++i]);
       if (!min_match_length) return false;
       parsed.min_match_length = *min_match_length;
     } else {
@@ -558,8 +561,8 @@ inline bool parse_lcs(Args options, LcsOptions& parsed, resp::Writer& reply) {
   return false;
 }
 
-inline void reply_matches(const CommonSubsequence& common, const LcsOptions& options,
-                          resp::Writer& reply) {
+inline void reply_lcs_matches(const CommonSubsequence& common, const LcsOptions& options,
+                              resp::Writer& reply) {
   std::vector<CommonSubsequence::Match> matches = common.matches();
   std::erase_if(matches, [&](const CommonSubsequence::Match& match) {
     return static_cast<std::int64_t>(match.size) < options.min_match_length;
@@ -586,20 +589,22 @@ inline void reply_matches(const CommonSubsequence& common, const LcsOptions& opt
 inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
   std::vector<std::string> texts;
   bool are_strings = true;
-  const Lookup lookup = get_strings(call, call.args.subspan(1, 2), [&](const StoredValue* value) {
-    are_strings = are_strings && (value == nullptr || value->type == ValueType::kString);
-    texts.emplace_back(value != nullptr ? value->data : std::string_view());
-    return true;
-  });
-  // get_strings() stops early if the enclosing transaction exceeds its limit. The reply is not used
+  const Lookup lookup =
+      visit_string_values(call, call.args.subspan(1, 2), [&](const StoredValue* value) {
+        are_strings = are_strings && (value == nullptr || value->type == ValueType::kString);
+        texts.emplace_back(value != nullptr ? value->data : std::string_view());
+        return true;
+      });
+  // visit_string_values() stops early if the enclosing transaction exceeds its limit. The reply is not used
   // in that case, so do not write it.
   if (lookup != Lookup::kFound || texts.size() < 2) return lookup;
-  if (call.budget.is_urgent && !CommonSubsequence::is_quick_to_compute(texts[0], texts[1]))
+  if (call.budget.must_finish_quickly &&
+      !CommonSubsequence::is_quick_to_compute(texts[0], texts[1]))
     return Lookup::kNotInMemory;
   LcsOptions options;
   if (!are_strings) {
     reply.error("ERR The specified keys must contain string values");
-  } else if (!parse_lcs(call.args.subspan(3), options, reply)) {
+  } else if (!parse_lcs_options(call.args.subspan(3), options, reply)) {
     return lookup;
   } else if (!CommonSubsequence::fits_size_limit(texts[0], texts[1])) {
     reply.error("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
@@ -611,7 +616,7 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
     // long as reading the same number of bytes.
     call.scratch.read_bytes += CommonSubsequence::table_bytes(texts[0], texts[1]);
     if (options.with_match_positions) {
-      reply_matches(common, options, reply);
+      reply_lcs_matches(common, options, reply);
     } else {
       options.returns_only_length ? reply.integer(static_cast<std::int64_t>(common.size()))
                                   : reply.bulk(common.text());
@@ -623,11 +628,11 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = in_group("string", std::to_array<Command>({
+inline constexpr auto kTable = with_default_group("string", std::to_array<Command>({
     {.name = "append", .write = &append, .arity = 3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Appends to a value", .arguments = "key value"},
-    {.name = "decr", .write = &write_with<increment_by, -1>, .arity = 2, .flags = kWrite | kDenyOom | kFast,
+    {.name = "decr", .write = &write_with_constants<increment_by, -1>, .arity = 2, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Subtracts 1 from a number", .arguments = "key"},
     {.name = "decrby", .write = &decrby, .arity = 3, .flags = kWrite | kDenyOom | kFast,
@@ -659,7 +664,7 @@ inline constexpr auto kTable = in_group("string", std::to_array<Command>({
      .flags = kWrite | kDenyOom | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access update"},
      .since = "1.0.0", .complexity = "O(1)", .summary = "Gets the value of a key and sets another",
      .arguments = "key value"},
-    {.name = "incr", .write = &write_with<increment_by, 1>, .arity = 2, .flags = kWrite | kDenyOom | kFast,
+    {.name = "incr", .write = &write_with_constants<increment_by, 1>, .arity = 2, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Adds 1 to a number", .arguments = "key"},
     {.name = "incrby", .write = &incrby, .arity = 3, .flags = kWrite | kDenyOom | kFast,
@@ -676,12 +681,12 @@ inline constexpr auto kTable = in_group("string", std::to_array<Command>({
     {.name = "mget", .read = &mget, .arity = -2, .flags = kReadOnly | kFast | kReturnsValues,
      .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys", .summary = "Gets the values of keys",
-     .arguments = "key ...", .reach = Reach::kEachKey, .merge = ReplyMerge::kByKey},
+     .arguments = "key ...", .access_scope = AccessScope::kEachKey, .merge = ReplyMergePolicy::kByKey},
     {.name = "mset", .write = &mset, .arity = -3, .flags = kWrite | kDenyOom,
      .keys = {1, -1, 2, "OW update"}, .since = "1.0.1",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Sets the values of keys, all of them or none",
-     .arguments = "(key_value: key value) ...", .reach = Reach::kEachKey},
+     .arguments = "(key_value: key value) ...", .access_scope = AccessScope::kEachKey},
     {.name = "msetex", .write = &msetex, .arity = -4, .flags = kWrite | kDenyOom,
      .keys = {0, 0, 2, "OW update", 1}, .since = "8.4.0",
      .complexity = "O(N) where N is the number of keys",
@@ -694,7 +699,7 @@ inline constexpr auto kTable = in_group("string", std::to_array<Command>({
      .complexity = "O(N) where N is the number of keys",
      .summary = "Sets the values of keys if none of them exists",
      .arguments = "(key_value: key value) ..."},
-    {.name = "psetex", .write = &write_with<set_with_expiry, ExpireTime::Kind::kMilliseconds>,
+    {.name = "psetex", .write = &write_with_constants<set_with_expiry, ExpireTimeArgument::Kind::kMilliseconds>,
      .arity = 4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.6.0",
      .complexity = "O(1)",
      .summary = "Sets the value of a key and when it expires, in milliseconds",
@@ -706,7 +711,7 @@ inline constexpr auto kTable = in_group("string", std::to_array<Command>({
          "ifne-value] [GET@6.2.0] [expiration: EX@2.6.12 seconds | PX@2.6.12 milliseconds | "
          "EXAT@6.2.0 unix-time-seconds | PXAT@6.2.0 unix-time-milliseconds | KEEPTTL@6.0.0]",
      .plain_operation = OperationType::kSet},
-    {.name = "setex", .write = &write_with<set_with_expiry, ExpireTime::Kind::kSeconds>, .arity = 4,
+    {.name = "setex", .write = &write_with_constants<set_with_expiry, ExpireTimeArgument::Kind::kSeconds>, .arity = 4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.0.0",
      .complexity = "O(1)", .summary = "Sets the value of a key and when it expires, in seconds",
      .arguments = "key seconds value"},

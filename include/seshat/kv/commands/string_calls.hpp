@@ -2,14 +2,14 @@
 // seshat/kv/commands/string_calls.hpp - how commands read and change strings, which may have pages.
 //
 //   read a part     answer_from_string(call, reply, [&](String* text) { ... });       null: there is none
-//   read all        get_strings(call, keys, visit), or Keyspace::get_string()
+//   read all        visit_string_values(call, keys, visit), or Keyspace::get_string()
 //   change a part   ChangedString text(call);
 //                   if (text.is_refused()) return;                                    it has another type
 //                   text->write(offset, bytes);
 //                   text.save();
 //
 // Guarantees: A reply comes from one state of all keys that a command reads. If one of them changes while
-//             its pages are read, the result is kNotInMemory, and the command runs again (DiskRead).
+//             its pages are read, the result is kNotInMemory, and the command runs again (DiskReadKind).
 // Threads:    reads may run wherever their map allows it, writes where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_STRING_CALLS_HPP
 #define SESHAT_KV_COMMANDS_STRING_CALLS_HPP
@@ -34,7 +34,8 @@ namespace string_calls_detail {
 // `mod_index` wrote it.
 [[nodiscard]] inline Lookup read_if_unchanged(const ReadCall& call, std::string_view key,
                                               Index mod_index, StoredValue& value) {
-  const Lookup lookup = read_value(call.map, call.number, slot_of(key), key, call.scratch, value);
+  const Lookup lookup =
+      read_value(call.map, call.database_number, slot_of(key), key, call.scratch, value);
   const bool has_changed =
       lookup == Lookup::kAbsent || (lookup == Lookup::kFound && value.mod_index != mod_index);
   return has_changed ? Lookup::kNotInMemory : lookup;
@@ -42,25 +43,25 @@ namespace string_calls_detail {
 
 // Checks that `key` was not changed while `text` read its pages (stored chunks). `mod_index` is the
 // log index of the key's last write before the read. Returns kFound if the key is unchanged.
-[[nodiscard]] inline Lookup verify_pages(const ReadCall& call, std::string_view key,
-                                         Index mod_index, const String& text) {
-  call.scratch.read_bytes += text.read_bytes();
-  if (text.problem() != Lookup::kFound || text.read_bytes() == 0) return text.problem();
+[[nodiscard]] inline Lookup verify_key_unchanged(const ReadCall& call, std::string_view key,
+                                                 Index mod_index, const String& text) {
+  call.scratch.read_bytes += text.bytes_read();
+  if (text.read_status() != Lookup::kFound || text.bytes_read() == 0) return text.read_status();
   StoredValue value;
   return read_if_unchanged(call, key, mod_index, value);
 }
 
 // Reads the string at `key` again and assembles it from its pages. `value.data` then points into
 // `call.scratch`.
-[[nodiscard]] inline Lookup read_with_pages(const ReadCall& call, std::string_view key,
-                                            Index mod_index, StoredValue& value) {
+[[nodiscard]] inline Lookup read_paged_string(const ReadCall& call, std::string_view key,
+                                              Index mod_index, StoredValue& value) {
   Lookup lookup = read_if_unchanged(call, key, mod_index, value);
   if (lookup != Lookup::kFound || value.type != ValueType::kPagedString) return lookup;
   String text(call.map, value.data, true);
   std::string bytes = text.read_prefix(text.size());
-  lookup = verify_pages(call, key, mod_index, text);
+  lookup = verify_key_unchanged(call, key, mod_index, text);
   value.type = ValueType::kString;
-  value.data = call.scratch.record = std::move(bytes);
+  value.data = call.scratch.encoded_row = std::move(bytes);
   return lookup;
 }
 
@@ -79,7 +80,7 @@ template <class Answer>
   String text(call.map, value.data, value.type == ValueType::kPagedString);
   answer(&text);
   const Lookup lookup =
-      string_calls_detail::verify_pages(call, call.args[1], value.mod_index, text);
+      string_calls_detail::verify_key_unchanged(call, call.args[1], value.mod_index, text);
   if (lookup != Lookup::kFound) reply.cut_back(begin);
   return lookup;
 }
@@ -91,13 +92,13 @@ template <class Answer>
   const Lookup lookup = call.get(call.args[1], value);
   if (lookup == Lookup::kFound) return answer_from_string(call, reply, value, answer);
   if (lookup == Lookup::kAbsent) answer(nullptr);
-  return call.answered(lookup);
+  return call.to_read_result(lookup);
 }
 
 // Calls visit() with the value of each key, as ReadCall::get_all() does. A large string that is
 // stored in pages is assembled first, and passed as a plain string.
 template <class Visit>
-[[nodiscard]] Lookup get_strings(const ReadCall& call, Args keys, Visit visit) {
+[[nodiscard]] Lookup visit_string_values(const ReadCall& call, Args keys, Visit visit) {
   // No pages can be read during get_all(). So from the first paged string on, the callback only
   // records the version of each key, and the loop below reads the values.
   std::size_t next = 0;
@@ -113,7 +114,7 @@ template <class Visit>
   for (const std::optional<Index>& version : versions) {
     StoredValue value;
     if (lookup == Lookup::kFound && version)
-      lookup = string_calls_detail::read_with_pages(call, keys[next], *version, value);
+      lookup = string_calls_detail::read_paged_string(call, keys[next], *version, value);
     if (lookup != Lookup::kFound || !visit(version ? &value : nullptr)) break;
     ++next;
   }
@@ -132,16 +133,16 @@ class ChangedString {
       return;
     }
     expires_at_ms_ = value.expires_at_ms;
-    collections::Collection::NewId new_id;
+    collections::Collection::IdAllocator new_id;
     if (keys_.cluster_version() >= ClusterVersion::k1_1)
-      new_id = [this] { return keys_.new_collection(key_); };
+      new_id = [this] { return keys_.new_collection_id(key_); };
     string_.emplace(keys_.rows(), value.data, value.type == ValueType::kPagedString,
                     std::move(new_id));
     original_size_bytes_ = string_->size();
   }
   // Makes the log entry fail if a page could not be read, even if the command changed nothing.
   ~ChangedString() {
-    if (string_ && string_->problem() != Lookup::kFound) keys_.fail();
+    if (string_ && string_->read_status() != Lookup::kFound) keys_.mark_read_failed();
   }
   ChangedString(const ChangedString&) = delete;
   ChangedString& operator=(const ChangedString&) = delete;

@@ -36,9 +36,9 @@
 namespace seshat {
 
 // A batch that keeps its changes in memory and never writes them to the underlying map.
-class TrialBatch final : public Batch {
+class DryRunBatch final : public Batch {
  public:
-  explicit TrialBatch(const OrderedMap& base) : base_(base) {}
+  explicit DryRunBatch(const OrderedMap& base) : base_(base) {}
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     const auto found = changes_.find(key);
@@ -49,14 +49,14 @@ class TrialBatch final : public Batch {
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
-    return scan_with_changes(base_, change_finder_for(changes_), from, to, visit);
+    return scan_with_changes(base_, make_change_finder(changes_), from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
     changes_[std::string(key)].emplace(value);
   }
   void erase(std::string_view key) override { changes_[std::string(key)].reset(); }
   // Discards all changes of this batch.
-  void undo() override { changes_.clear(); }
+  void roll_back() override { changes_.clear(); }
 
   [[nodiscard]] auto take_changes() { return std::exchange(changes_, {}); }
 
@@ -66,43 +66,44 @@ class TrialBatch final : public Batch {
 };
 
 // Applies one log entry of a two-phase commit.
-struct CommitSteps {
+struct CommitStepApplier {
   // The maximum number of prepared transactions. The number is limited because every log entry is
   // checked against the locks of all prepared transactions.
   static constexpr std::size_t kMaxPreparedTransactions = 1024;
 
   Keyspace& keys;
   MachineState& state;
-  GuardWriter& guard;  // the shard's key locks and key ownership
+  AccessStateWriter& access_state;  // the shard's key locks and key ownership
   std::function<Result<Outcome>(const Operation&, const TransactionRecord&, Keyspace&)>
       run_commands;
   std::function<Budget(const Operation&, std::size_t size_bytes)> budget_of;
 
   // Applies one step of a two-phase commit to this shard.
   [[nodiscard]] Result<Outcome> apply(const Operation& operation) {
-    const std::optional<CommitStep> step = commit_step_of(operation);
+    const std::optional<CommitStep> step = decode_commit_step(operation);
     if (!step) return damaged_step_error();
     if (step->kind == CommitStep::Kind::kFinish) return finish_transaction(*step);
-    if (step->kind == CommitStep::Kind::kAbort) return abort(step->id);
+    if (step->kind == CommitStep::Kind::kAbort) return abort_unless_committed(step->id);
     if (step->kind == CommitStep::Kind::kForget) {
-      guard.close_transactions(step->forgotten, keys.unlimited_rows());
+      access_state.close_transactions(step->forgotten, keys.unlimited_rows());
       return Outcome{};
     }
-    const auto part = read_transaction(Args(operation.arguments).subspan(1));
+    const auto part = decode_transaction(Args(operation.arguments).subspan(1));
     if (!part) return damaged_step_error();
-    if (keys.is_read_only() && !step->is_broadcast && read_write_set_of(operation).writes)
-      return Outcome{.kind = Outcome::Kind::kNone, .detail = Outcome::Importing{}};
+    if (keys.is_locked_by_import() && !step->is_broadcast && read_write_set_of(operation).writes)
+      return Outcome{.kind = Outcome::Kind::kNone, .detail = Outcome::RefusedByImport{}};
     if (!preconditions_hold(*step, *part)) return Outcome{Outcome::Kind::kNone};
     // Start recording key removals, which multi-shard reads need (server/requests/multi_shard.hpp).
     if (state.removals_since == Index{} && !part->commands.empty() &&
         !read_write_set_of(operation).writes)
-      state.removals_since = keys.index();
-    if (step->kind == CommitStep::Kind::kCommit) return commit(*step, operation, *part);
-    if (!has_scripts(operation.type)) return prepare(*step, operation, *part);
+      state.removals_since = keys.entry_index();
+    if (step->kind == CommitStep::Kind::kCommit) return commit_transaction(*step, operation, *part);
+    if (!has_scripts(operation.type)) return prepare_transaction(*step, operation, *part);
     Scripts scripts;
     const Operation inlined = with_inlined_scripts(operation, *part, scripts);
-    if (keys.failed() || keys.is_too_large()) return Outcome{};
-    return prepare(*step, inlined, *read_transaction(Args(inlined.arguments).subspan(1)));
+    if (keys.failed() || keys.is_row_budget_exceeded()) return Outcome{};
+    return prepare_transaction(*step, inlined,
+                               *decode_transaction(Args(inlined.arguments).subspan(1)));
   }
 
  private:
@@ -112,14 +113,14 @@ struct CommitSteps {
     return Error{"a step of a transaction is damaged"};
   }
   [[nodiscard]] bool has_succeeded(const Result<Outcome>& outcome) const {
-    return outcome && outcome->kind == Outcome::Kind::kReply && !keys.is_too_large() &&
+    return outcome && outcome->kind == Outcome::Kind::kReply && !keys.is_row_budget_exceeded() &&
            !keys.failed();
   }
 
   // Returns whether all watched keys are unchanged and, for MSETNX, none of the keys exists.
   [[nodiscard]] bool preconditions_hold(const CommitStep& step, const TransactionRecord& part) {
     const auto is_unchanged = [this](const auto& watched) {
-      return keys.is_unchanged(watched.first, watched.second);
+      return keys.is_watched_key_unchanged(watched.first, watched.second);
     };
     if (!std::ranges::all_of(part.watched, is_unchanged)) return false;
     const auto exists = [this](std::string_view key) { return keys.get(key) != nullptr; };
@@ -148,67 +149,77 @@ struct CommitSteps {
       if (found != scripts.end()) words[0] = name == "evalsha" ? "eval" : "eval_ro";
       words[1] = found != scripts.end() ? found->second : std::string_view("unknown");
       size_bytes += words[1].size();
-      if (size_bytes > operation.max_transaction_size_bytes) keys.rows().mark_exceeded();
-      if (keys.is_too_large()) break;
+      if (size_bytes > operation.max_transaction_size_bytes) keys.rows().mark_over_budget();
+      if (keys.is_row_budget_exceeded()) break;
     }
-    if (stored.failed()) keys.fail();
+    if (stored.failed()) keys.mark_read_failed();
     return inlined;
   }
 
   // Runs the prepare phase of a two-phase commit: tries this shard's commands without keeping their
   // changes. If they succeed, stores the transaction and locks its keys.
-  [[nodiscard]] Result<Outcome> prepare(const CommitStep& step, const Operation& operation,
-                                        const TransactionRecord& part) {
-    if (guard->prepared.size() >= kMaxPreparedTransactions) return Outcome{Outcome::Kind::kRetry};
-    raft::require(guard->prepared.empty() || !guard->is_locked(read_write_set_of(operation)),
-                  "a transaction is prepared on locked keys");
-    TrialBatch rows(keys.unlimited_rows());
+  [[nodiscard]] Result<Outcome> prepare_transaction(const CommitStep& step,
+                                                    const Operation& operation,
+                                                    const TransactionRecord& part) {
+    if (access_state->prepared.size() >= kMaxPreparedTransactions)
+      return Outcome{Outcome::Kind::kRetry};
+    raft::require(
+        access_state->prepared.empty() || !access_state->is_locked(read_write_set_of(operation)),
+        "a transaction is prepared on locked keys");
+    DryRunBatch rows(keys.unlimited_rows());
     MachineState trial_state = state;
-    Keyspace::Scratch scratch;
-    Keyspace trial(rows, trial_state, keys.index(), scratch, keys.rows().budget());
-    trial.set_collection_id_tag(guard->ownership->id_tag);
+    Keyspace::ScratchBuffers scratch;
+    Keyspace trial(rows, trial_state, keys.entry_index(), scratch, keys.rows().budget());
+    trial.set_collection_id_tag(access_state->ownership->id_tag);
     Result<Outcome> outcome = run_commands(operation, part, trial);
-    (void)keys.rows().count_work(trial.rows().work_bytes());
-    if (trial.is_too_large()) keys.rows().mark_exceeded();
-    if (trial.failed()) keys.fail();
+    (void)keys.rows().count_work(trial.rows().used_work_units());
+    if (trial.is_row_budget_exceeded()) keys.rows().mark_over_budget();
+    if (trial.failed()) keys.mark_read_failed();
     if (has_succeeded(outcome))
-      guard.open_transaction(step, operation, keys.index(), state.time_ms, keys.unlimited_rows());
+      access_state.open_transaction(step, operation, keys.entry_index(), state.time_ms,
+                                    keys.unlimited_rows());
     return outcome;
   }
 
   // Runs this shard's commands of a multi-shard transaction, and stores the decision to commit if
   // they succeed. Returns kRetry if the transaction was already aborted.
-  [[nodiscard]] Result<Outcome> commit(const CommitStep& step, const Operation& operation,
-                                       const TransactionRecord& part) {
-    if (step.id.stamp <= guard->max_aborted_stamp)
+  [[nodiscard]] Result<Outcome> commit_transaction(const CommitStep& step,
+                                                   const Operation& operation,
+                                                   const TransactionRecord& part) {
+    if (step.id.stamp <= access_state->max_aborted_stamp)
       return Outcome{.kind = Outcome::Kind::kRetry,
-                     .detail = Outcome::AbortedUntilStamp{guard->max_aborted_stamp}};
+                     .detail = Outcome::AbortedUntilStamp{access_state->max_aborted_stamp}};
     Result<Outcome> outcome = run_commands(operation, part, keys);
-    if (step.is_broadcast && has_succeeded(outcome) && SplitCommand::is_failure(outcome->reply))
+    if (step.is_broadcast && has_succeeded(outcome) &&
+        SplitCommand::is_failure_reply(outcome->reply))
       return outcome;
     const Operation decision{OperationType::kCommitStep, 0, {operation.arguments[0]}};
     if (has_succeeded(outcome))
-      guard.open_transaction(step, decision, keys.index(), state.time_ms, keys.unlimited_rows());
+      access_state.open_transaction(step, decision, keys.entry_index(), state.time_ms,
+                                    keys.unlimited_rows());
     return outcome;
   }
 
   // Aborts a transaction unless it has committed. The outcome is 1 if it has committed, otherwise
   // 0.
-  [[nodiscard]] Outcome abort(TransactionId id) {
-    if (Guard::find(guard->committed, id) != nullptr) return {Outcome::Kind::kInteger, 1};
-    guard.abort_up_to_stamp(id.stamp, keys.unlimited_rows());
+  [[nodiscard]] Outcome abort_unless_committed(TransactionId id) {
+    if (ShardAccessState::find_transaction(access_state->committed, id) != nullptr)
+      return {Outcome::Kind::kInteger, 1};
+    access_state.abort_up_to_stamp(id.stamp, keys.unlimited_rows());
     return {Outcome::Kind::kInteger, 0};
   }
 
   // Ends a prepared transaction: executes it if it has committed, and releases its locks.
   [[nodiscard]] Result<Outcome> finish_transaction(const CommitStep& step) {
-    const OpenTransaction* prepared = Guard::find(guard->prepared, step.id);
+    const OpenTransaction* prepared =
+        ShardAccessState::find_transaction(access_state->prepared, step.id);
     if (prepared == nullptr) return Outcome{};
     if (step.is_committed) {
-      if (Result<Outcome> outcome = run_prepared(step.id); !has_succeeded(outcome)) return outcome;
+      if (Result<Outcome> outcome = run_prepared_transaction(step.id); !has_succeeded(outcome))
+        return outcome;
     }
-    guard.close_transactions({&step.id, 1}, keys.unlimited_rows());
-    raft::require(Guard::find(guard->prepared, step.id) == nullptr,
+    access_state.close_transactions({&step.id, 1}, keys.unlimited_rows());
+    raft::require(ShardAccessState::find_transaction(access_state->prepared, step.id) == nullptr,
                   "a finished transaction keeps its locks");
     return Outcome{};
   }
@@ -216,22 +227,23 @@ struct CommitSteps {
   // Executes a prepared transaction after its commit. The limits are higher than in the prepare
   // phase, because the transaction must not fail now, and may have to store scripts again that were
   // deleted in between.
-  [[nodiscard]] Result<Outcome> run_prepared(TransactionId id) {
-    constexpr std::uint64_t kLimitFactor = 64;
+  [[nodiscard]] Result<Outcome> run_prepared_transaction(TransactionId id) {
+    constexpr std::uint64_t kBudgetMultiplier = 64;
     std::string bytes;
     TransactionRow row;
     Operation operation;
-    if (keys.unlimited_rows().get(transaction_key(id), bytes) != Lookup::kFound ||
+    if (keys.unlimited_rows().get(transaction_row_key(id), bytes) != Lookup::kFound ||
         !protobuf::decode<proto::TransactionRow>(bytes, row) ||
         !codec::decode_operation_into(operation, row.operation))
       return Error{"a prepared transaction can't be read"};
-    const auto part = read_transaction(Args(operation.arguments).subspan(1));
+    const auto part = decode_transaction(Args(operation.arguments).subspan(1));
     if (!part) return damaged_step_error();
     const Budget budget = budget_of(operation, row.operation.size());
-    if (!budget.is_urgent)
-      keys.rows().set_budget({kLimitFactor * budget.memory_bytes, kLimitFactor * budget.work_bytes,
-                              false, budget.change_overhead_bytes});
-    operation.max_transaction_size_bytes *= kLimitFactor;
+    if (!budget.must_finish_quickly)
+      keys.rows().set_budget({kBudgetMultiplier * budget.memory_bytes,
+                              kBudgetMultiplier * budget.work_units, false,
+                              budget.change_overhead_bytes});
+    operation.max_transaction_size_bytes *= kBudgetMultiplier;
     keys.seed_random_from(row.index);
     const std::uint64_t now_ms = std::exchange(state.time_ms, row.time_ms);
     const ClusterVersion version = std::exchange(state.cluster_version, operation.cluster_version);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/guard.hpp - which keys a shard may use now: those that it owns, unless they are locked.
 //
-//   a log entry, or a read ──> its ReadWriteSet ──> Guard ──┬─> kFree:  it runs
+//   a log entry, or a read ──> its ReadWriteSet ──> Guard ──┬─> kAllowed:  it runs
 //                                                        ├─> kWait:  locked, or closed for a move
 //                                                        └─> kMoved: it must be routed again
 //
@@ -11,8 +11,8 @@
 //   7b  stamp origin   TransactionRow: a prepared transaction, or a decision
 //   7c                 Guard::max_aborted_stamp and last_refused_index, 8 bytes each
 //
-// Cost:    while admits_all_keys(), nobody computes a ReadWriteSet.
-// Threads: a Guard does not change once it is shared. See SharedGuard for the rest.
+// Cost:    while can_skip_key_checks(), nobody computes a ReadWriteSet.
+// Threads: a Guard does not change once it is shared. See PublishedAccessState for the rest.
 #ifndef SESHAT_KV_SHARDS_GUARD_HPP
 #define SESHAT_KV_SHARDS_GUARD_HPP
 
@@ -36,9 +36,9 @@ inline constexpr std::string_view kOwnershipKey = "\x7a";
 // The first key byte of the rows that store multi-shard transactions.
 inline constexpr char kTransactionPrefix = '\x7b';
 // The key of the row that stores Guard::max_aborted_stamp and Guard::last_refused_index.
-inline constexpr std::string_view kRefusalsKey = "\x7c";
+inline constexpr std::string_view kRefusalStateKey = "\x7c";
 
-[[nodiscard]] inline std::string transaction_key(TransactionId id) {
+[[nodiscard]] inline std::string transaction_row_key(TransactionId id) {
   std::string key(1, kTransactionPrefix);
   append_big_endian(key, id.stamp, 8);
   append_big_endian(key, id.origin, 8);
@@ -56,16 +56,16 @@ inline constexpr std::string_view kRefusalsKey = "\x7c";
 // The keys that a request uses (kv/shards/read_write_sets.hpp). Keys with the same hash share a
 // lock.
 struct ReadWriteSet {
-  struct Key {
+  struct LockId {
     KeyUnit unit;            // the key's slot if the key is in database 0; otherwise its database
     std::uint32_t hash = 0;  // hash of the key; 0 stands for all keys of `unit`
 
-    friend auto operator<=>(const Key&, const Key&) = default;
+    friend auto operator<=>(const LockId&, const LockId&) = default;
   };
 
-  std::vector<Key> keys = {};  // the used keys, sorted
-  bool uses_all_keys = false;  // the request uses all keys of the shard
-  bool writes = false;         // the request may change its keys
+  std::vector<LockId> keys = {};  // the used keys, sorted
+  bool uses_all_keys = false;     // the request uses all keys of the shard
+  bool writes = false;            // the request may change its keys
 
   [[nodiscard]] bool empty() const { return keys.empty() && !uses_all_keys; }
   [[nodiscard]] bool uses_exactly_one_key() const {
@@ -75,8 +75,8 @@ struct ReadWriteSet {
     if (empty() || other.empty() || (!writes && !other.writes)) return false;
     if (uses_all_keys || other.uses_all_keys) return true;
     if (keys.size() > other.keys.size()) return other.conflicts_with(*this);
-    return std::ranges::any_of(keys, [&](Key key) {
-      const auto first = std::ranges::lower_bound(other.keys, Key{key.unit});
+    return std::ranges::any_of(keys, [&](LockId key) {
+      const auto first = std::ranges::lower_bound(other.keys, LockId{key.unit});
       if (first == other.keys.end() || first->unit != key.unit) return false;
       return key.hash == 0 || first->hash == 0 || std::binary_search(first, other.keys.end(), key);
     });
@@ -95,12 +95,12 @@ struct OpenTransaction {
 };
 
 // A shard's record of which keys it owns and which of them are locked by transactions.
-struct Guard {
+struct ShardAccessState {
   // Whether a request may run now, must wait for its keys, or must be routed again.
-  enum class Verdict : std::uint8_t { kFree, kWait, kMoved };
+  enum class Admission : std::uint8_t { kAllowed, kWait, kMoved };
   using Transactions = std::vector<std::shared_ptr<const OpenTransaction>>;
   // The number of buckets into which `last_refused_index` groups the client connections.
-  static constexpr std::uint32_t kPipelineBuckets = 64;
+  static constexpr std::uint32_t kConnectionBuckets = 64;
   // A log index above all real ones. As the `last` argument of is_locked(), it includes all locks.
   static constexpr Index kMaxLockIndex{~std::uint64_t{0}};
 
@@ -112,32 +112,32 @@ struct Guard {
   // The index of the last refused log entry, for each bucket of client connections. After a
   // refusal, the connection's later pipelined writes are refused too, so that they can't overtake
   // the refused write.
-  std::array<Index, kPipelineBuckets> last_refused_index{};
+  std::array<Index, kConnectionBuckets> last_refused_index{};
   std::uint64_t version = 0;  // counts the changes of this state since the process started
 
   // Returns whether a request needs no check of its keys, because no key is locked, blocked by a
   // move or routed differently now. `routing_epoch` is the epoch of the shard map that routed the
   // request.
-  [[nodiscard]] bool admits_all_keys(std::uint64_t routing_epoch) const {
+  [[nodiscard]] bool can_skip_key_checks(std::uint64_t routing_epoch) const {
     return version == 0 ||
            (prepared.empty() && !ownership->is_closed &&
             ownership->role != Ownership::Role::kReceiving &&
             routing_epoch >= std::max(ownership->changed_in, ownership->rules_since));
   }
   // Checks whether this shard serves the keys in `used`. Returns kMoved if the request must be
-  // routed again, kWait if a move blocks the keys, and otherwise kFree.
-  [[nodiscard]] Verdict check_ownership(const ReadWriteSet& used,
-                                        std::uint64_t routing_epoch) const {
+  // routed again, kWait if a move blocks the keys, and otherwise kAllowed.
+  [[nodiscard]] Admission check_ownership(const ReadWriteSet& used,
+                                          std::uint64_t routing_epoch) const {
     const Ownership& own = *ownership;
-    if (used.empty()) return Verdict::kFree;
+    if (used.empty()) return Admission::kAllowed;
     if (routing_epoch < own.rules_since || (used.uses_all_keys && routing_epoch < own.changed_in))
-      return Verdict::kMoved;
-    if (used.uses_all_keys && own.is_closed) return Verdict::kWait;
-    for (const ReadWriteSet::Key key : used.keys) {
-      if (own.is_closed && own.keys.has(key.unit)) return Verdict::kWait;
-      if (own.absent.has(key.unit)) return Verdict::kMoved;
+      return Admission::kMoved;
+    if (used.uses_all_keys && own.is_closed) return Admission::kWait;
+    for (const ReadWriteSet::LockId key : used.keys) {
+      if (own.is_closed && own.keys.contains(key.unit)) return Admission::kWait;
+      if (own.absent.contains(key.unit)) return Admission::kMoved;
     }
-    return Verdict::kFree;
+    return Admission::kAllowed;
   }
   // Returns whether `used` conflicts with a transaction prepared at or before the index `last`.
   [[nodiscard]] bool is_locked(const ReadWriteSet& used, Index last = kMaxLockIndex) const {
@@ -147,10 +147,10 @@ struct Guard {
   }
   // Returns whether a request may use the keys in `used` now: this shard must own them, and they
   // must not be locked. Ignores locks that were taken after the log index `last`.
-  [[nodiscard]] Verdict check(const ReadWriteSet& used, std::uint64_t routing_epoch,
-                              Index last = kMaxLockIndex) const {
-    const Verdict verdict = check_ownership(used, routing_epoch);
-    return verdict == Verdict::kFree && is_locked(used, last) ? Verdict::kWait : verdict;
+  [[nodiscard]] Admission check_access(const ReadWriteSet& used, std::uint64_t routing_epoch,
+                                       Index last = kMaxLockIndex) const {
+    const Admission verdict = check_ownership(used, routing_epoch);
+    return verdict == Admission::kAllowed && is_locked(used, last) ? Admission::kWait : verdict;
   }
   // Returns the log index of the newest prepared transaction, or 0 if there is none.
   [[nodiscard]] Index newest_lock_index() const {
@@ -159,7 +159,8 @@ struct Guard {
     return newest;
   }
   // Returns the transaction `id` in `list`, or null if it is not there.
-  [[nodiscard]] static const OpenTransaction* find(const Transactions& list, TransactionId id) {
+  [[nodiscard]] static const OpenTransaction* find_transaction(const Transactions& list,
+                                                               TransactionId id) {
     const auto found = std::ranges::find(list, id, [](const auto& each) { return each->step.id; });
     return found == list.end() ? nullptr : found->get();
   }
@@ -169,52 +170,56 @@ struct Guard {
 // readers. A reader calls current() before it reads rows, and checks afterwards whether its keys
 // were locked or moved in between. The writer announces a change before the changed rows become
 // visible, and publishes the new Guard afterwards.
-class SharedGuard {
+class PublishedAccessState {
  public:
   // ---- Called on the event loop
-  [[nodiscard]] const std::shared_ptr<const Guard>& current() const {
-    if (published_version_ != current_guard_->version) refresh();
-    return current_guard_;
+  [[nodiscard]] const std::shared_ptr<const ShardAccessState>& current() const {
+    if (published_version_ != current_state_->version) load_published_state();
+    return current_state_;
   }
   // Returns whether any keys were locked or moved after the version of `guard`.
-  [[nodiscard]] bool has_changed_since(const Guard& guard) const {
+  [[nodiscard]] bool has_changed_since(const ShardAccessState& guard) const {
     return last_change_version_ > guard.version;
   }
   // Returns whether a change of the shard's key ownership was announced after `guard` was current.
-  [[nodiscard]] bool has_moved_since(const Guard& guard) const {
+  [[nodiscard]] bool have_keys_moved_since(const ShardAccessState& guard) const {
     return last_move_version_ > guard.version;
   }
   // Returns whether a key in `used` may have been locked after the version of `guard`.
-  [[nodiscard]] bool was_locked_since(const Guard& guard, const ReadWriteSet& used) const {
-    return std::ranges::any_of(used.keys, [&](ReadWriteSet::Key key) {
+  [[nodiscard]] bool was_locked_since(const ShardAccessState& guard,
+                                      const ReadWriteSet& used) const {
+    return std::ranges::any_of(used.keys, [&](ReadWriteSet::LockId key) {
       return last_lock_versions_[key.unit % last_lock_versions_.size()] > guard.version;
     });
   }
 
   // ---- Called on the thread that applies entries
-  void announce_move(std::uint64_t version) { last_move_version_ = last_change_version_ = version; }
+  void announce_ownership_change(std::uint64_t version) {
+    last_move_version_ = last_change_version_ = version;
+  }
   // Tells readers that the Guard with this `version` will change the locks on the keys in `locks`.
   void announce_locks(const ReadWriteSet& locks, std::uint64_t version) {
-    for (const ReadWriteSet::Key key : locks.keys)
+    for (const ReadWriteSet::LockId key : locks.keys)
       last_lock_versions_[key.unit % last_lock_versions_.size()] = version;
     last_change_version_ = version;
   }
   // Makes `guard`, the shard's key ownership and locks, visible to other threads.
-  void publish(const std::shared_ptr<const Guard>& guard) {
+  void publish(const std::shared_ptr<const ShardAccessState>& guard) {
     if (published_version_ == guard->version) return;
     const std::lock_guard lock(mutex_);
-    published_guard_ = guard;
+    published_state_ = guard;
     published_version_ = guard->version;
   }
 
  private:
   // Replaces the event loop's Guard with the most recently published one.
-  void refresh() const {
+  void load_published_state() const {
     const std::lock_guard lock(mutex_);
-    current_guard_ = published_guard_;
+    current_state_ = published_state_;
   }
 
-  mutable std::shared_ptr<const Guard> current_guard_ = std::make_shared<const Guard>();
+  mutable std::shared_ptr<const ShardAccessState> current_state_ =
+      std::make_shared<const ShardAccessState>();
   std::atomic<std::uint64_t> published_version_{0};
   // The version of the Guard in which key locks or key ownership last changed.
   std::atomic<std::uint64_t> last_change_version_{0};
@@ -222,8 +227,8 @@ class SharedGuard {
   std::atomic<std::uint64_t> last_move_version_{0};
   // For each bucket of slots and databases, the Guard version that last locked one of its keys.
   std::array<std::atomic<std::uint64_t>, 1024> last_lock_versions_{};
-  mutable std::mutex mutex_;  // protects `published_guard_`
-  std::shared_ptr<const Guard> published_guard_;
+  mutable std::mutex mutex_;  // protects `published_state_`
+  std::shared_ptr<const ShardAccessState> published_state_;
 };
 
 }  // namespace seshat

@@ -28,66 +28,66 @@
 namespace seshat {
 
 // Applies one log entry of a move of keys between shards.
-class MoveSteps {
+class MoveStepApplier {
  public:
-  MoveSteps(Keyspace& keys, MachineState& state, GuardWriter& guard)
+  MoveStepApplier(Keyspace& keys, MachineState& state, AccessStateWriter& guard)
       : keys_(keys),
         rows_(keys.unlimited_rows()),
         state_(state),
-        guard_(guard),
+        access_state_(guard),
         ownership_(*guard->ownership) {}
 
   [[nodiscard]] Result<Outcome> apply(const Operation& operation) {
-    const std::optional<MoveStep> step = move_step_of(operation);
+    const std::optional<MoveStep> step = decode_move_step(operation);
     if (!step) return Error{"a step of a move is damaged"};
     keys_.count_written_bytes(step->rows.size());
     Outcome outcome = step->kind == Kind::kFinish ? finish_move(*step) : Outcome{apply_step(*step)};
-    const Ownership& before = *guard_->ownership;
+    const Ownership& before = *access_state_->ownership;
     raft::require(ownership_.move == before.move ||
                       (ownership_.move > before.move && before.role == Role::kIdle),
                   "a shard has left a move that has not ended");
-    raft::require(!ownership_.is_closed || ownership_.awaits_decision(),
+    raft::require(!ownership_.is_closed || ownership_.has_undecided_move(),
                   "keys stay closed after their move");
     raft::require(ownership_.changed_in == before.changed_in || step->kind == Kind::kFinish,
                   "keys have moved without a decision");
-    if (!keys_.failed()) guard_.set_ownership(std::move(ownership_), rows_);
+    if (!keys_.failed()) access_state_.set_ownership(std::move(ownership_), rows_);
     return outcome;
   }
 
  private:
   using Kind = MoveStep::Kind;
   using Role = Ownership::Role;
-  using UnownedRows = Outcome::UnownedRows;
+  using UnownedRows = Outcome::UnownedRowsState;
   // The outcomes of a successful and of a failed step.
-  static constexpr Outcome::Kind kDone = Outcome::Kind::kOk;
+  static constexpr Outcome::Kind kStepDone = Outcome::Kind::kOk;
   // The outcome of a move step that is refused, for example because it is out of sequence.
-  static constexpr Outcome::Kind kFailed = Outcome::Kind::kNone;
+  static constexpr Outcome::Kind kStepRefused = Outcome::Kind::kNone;
 
   [[nodiscard]] Outcome::Kind apply_step(const MoveStep& step) {
     const bool begins = step.kind == Kind::kSend || step.kind == Kind::kReceive;
     if (begins && step.move > ownership_.move) return begin_move(step);
-    if (step.move != ownership_.move) return kFailed;
-    if (step.kind == Kind::kPurge || step.kind == Kind::kPurged) return purge(step);
+    if (step.move != ownership_.move) return kStepRefused;
+    if (step.kind == Kind::kPurge || step.kind == Kind::kPurged) return purge_listed_rows(step);
     if (step.kind == Kind::kRelease) return release_old_rows();
-    const bool is_open = ownership_.awaits_decision();
-    if (!is_open || step.token != ownership_.token || numbers() != ownership_.numbers)
-      return kFailed;
-    if (step.sequence <= ownership_.sequence) return kDone;
+    const bool is_open = ownership_.has_undecided_move();
+    if (!is_open || step.token != ownership_.token || database_numbers_hash() != ownership_.numbers)
+      return kStepRefused;
+    if (step.sequence <= ownership_.sequence) return kStepDone;
     // A gap in the sequence numbers means that a recovery has lost log entries.
-    if (step.sequence != ownership_.sequence + 1) return kFailed;
-    if (step.kind == Kind::kClose && guard_->is_locked(read_write_set_of(ownership_.keys)))
+    if (step.sequence != ownership_.sequence + 1) return kStepRefused;
+    if (step.kind == Kind::kClose && access_state_->is_locked(read_write_set_of(ownership_.keys)))
       return Outcome::Kind::kRetry;
     // Wait until a prepared FLUSHALL has finished in this target shard. Otherwise the FLUSHALL
     // would delete moved keys that were written after the source shard was flushed.
     if (step.kind == Kind::kComplete && state_.cluster_version >= ClusterVersion::k1_1 &&
-        guard_->is_locked({read_write_set_of(ownership_.keys).keys}))
+        access_state_->is_locked({read_write_set_of(ownership_.keys).keys}))
       return Outcome::Kind::kRetry;
     ownership_.sequence = step.sequence;
     ownership_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
     // Advance to the source shard's time, or keys that have expired in the source would reappear.
     state_.time_ms = std::max(state_.time_ms, step.time_ms);
     for_each_row(step, [this](MovedRow& row) { receive_row(row); });
-    return kDone;
+    return kStepDone;
   }
 
   // Makes this shard the source or the target of a key move. Returns kRetry if the shard is busy
@@ -98,19 +98,19 @@ class MoveSteps {
     ownership_.keys = step.keys;
     ownership_.token = step.token;
     ownership_.sequence = step.sequence;
-    ownership_.numbers = numbers();
+    ownership_.numbers = database_numbers_hash();
     ownership_.counts.clear();
     ownership_.role = step.kind == Kind::kSend ? Role::kSending : Role::kReceiving;
     ownership_.rules_since = std::max(ownership_.rules_since, step.routing_epoch);
-    if (step.kind == Kind::kSend) return kDone;
+    if (step.kind == Kind::kSend) return kStepDone;
     ownership_.absent = ownership_.absent + step.keys;
     ownership_.id_tag = step.target.value;
     if (step.is_new_shard) erase_scripts_and_functions();
-    return kDone;
+    return kStepDone;
   }
   // Returns a hash of the ids that the moving databases have in row keys. FLUSHDB and FLUSHALL
   // assign new ids, and so change the hash.
-  [[nodiscard]] std::uint64_t numbers() const {
+  [[nodiscard]] std::uint64_t database_numbers_hash() const {
     std::uint64_t hash = 0;
     for (const auto& [number, database] : databases_of(ownership_.keys, state_))
       hash = hash * kSplitmix64Step + number;
@@ -122,7 +122,7 @@ class MoveSteps {
     FunctionStore functions(rows_);
     scripts.erase_all();
     functions.erase_all();
-    if (!functions.save() || scripts.failed() || functions.failed()) keys_.fail();
+    if (!functions.save() || scripts.failed() || functions.failed()) keys_.mark_read_failed();
   }
 
   // ---- Rows
@@ -130,45 +130,45 @@ class MoveSteps {
   void for_each_row(const MoveStep& step, Visit visit) {
     MovedRow row;
     for (collections::ByteReader in(step.rows); !in.at_end() && !keys_.failed();)
-      row.read(in) ? visit(row) : keys_.fail();
+      row.decode_from(in) ? visit(row) : keys_.mark_read_failed();
   }
   // Returns the current move's key counter for `database`, and creates the counter if needed.
-  [[nodiscard]] KeyCount& key_count_of(std::uint32_t database) {
+  [[nodiscard]] KeyCount& moved_key_count_for(std::uint32_t database) {
     const auto found = std::ranges::find(ownership_.counts, database, &KeyCount::database);
     return found != ownership_.counts.end() ? *found
                                             : ownership_.counts.emplace_back(KeyCount{database});
   }
   // Writes or erases a row that the source shard has sent. Row keys get this shard's database id.
   void receive_row(MovedRow& row) {
-    const std::uint32_t number = state_.databases.number(row.database);
-    if (const std::optional<ValueKeyParts> place = parse_value_key(row.key)) {
-      return receive_value(first_row_key_at(number, place->position).append(place->key), row,
-                           number);
+    const std::uint32_t number = state_.databases.storage_number(row.database);
+    if (const std::optional<ValueRowKeyParts> place = parse_value_row_key(row.key)) {
+      return receive_value_row(first_row_key_at(number, place->slot_and_hash).append(place->key),
+                               row, number);
     }
     if (row.key[0] == kScriptPrefix && row.value) {
       ScriptStore scripts(rows_);
-      scripts.add(row.key.substr(1), *row.value, static_cast<ScriptStore::Source>(row.database));
-      if (scripts.failed()) keys_.fail();
+      scripts.add(row.key.substr(1), *row.value, static_cast<ScriptStore::Origin>(row.database));
+      if (scripts.failed()) keys_.mark_read_failed();
       return;
     }
     if (is_collection_row(row.key))
-      row.key.replace(kPageDatabaseOffset, 4, big_endian(number).data() + 4, 4);
+      row.key.replace(kPageDatabaseOffset, 4, to_big_endian(number).data() + 4, 4);
     row.value ? rows_.put(row.key, *row.value) : rows_.erase(row.key);
   }
   // Stores or deletes the main row of a key that is moving to this shard. `number` is this shard's
   // internal id of the key's database.
-  void receive_value(const std::string& key, const MovedRow& row, std::uint32_t number) {
-    KeyCount& count = key_count_of(row.database);
+  void receive_value_row(const std::string& key, const MovedRow& row, std::uint32_t number) {
+    KeyCount& count = moved_key_count_for(row.database);
     StoredValue value;
     const Lookup before = keyspace_detail::read_and_decode_row(rows_, key, record_buffer_, value);
-    if (before != Lookup::kFound && before != Lookup::kAbsent) return keys_.fail();
+    if (before != Lookup::kFound && before != Lookup::kAbsent) return keys_.mark_read_failed();
     if (before == Lookup::kFound) update_counts_and_expiry(key, value, -1, count);
     if (!row.value) return rows_.erase(key);
-    if (decode_value_row(*row.value, value) != Lookup::kFound) return keys_.fail();
+    if (decode_value_row(*row.value, value) != Lookup::kFound) return keys_.mark_read_failed();
     update_counts_and_expiry(key, value, 1, count);
-    const std::optional<std::string> header = renumbered_data(value, number);
+    const std::optional<std::string> header = data_with_database_number(value, number);
     if (header) value.data = *header;
-    value.mod_index = keys_.index();
+    value.mod_index = keys_.entry_index();
     codec::encode(value, record_buffer_);
     rows_.put(key, record_buffer_);
   }
@@ -178,26 +178,26 @@ class MoveSteps {
                                 KeyCount& count) {
     count.keys += static_cast<std::uint64_t>(change);
     if (value.expires_at_ms) count.expiring += static_cast<std::uint64_t>(change);
-    if (due_ms(value) == 0) return;
+    if (expiry_index_time_ms(value) == 0) return;
     std::string row;
-    expiry_key(due_ms(value), key, row);
+    build_expiry_row_key(expiry_index_time_ms(value), key, row);
     change > 0 ? rows_.put(row, {}) : rows_.erase(row);
   }
   // Returns the value's data with the database number in its collection headers set to `number`.
   // Returns nullopt for a plain string, which has no header.
-  [[nodiscard]] static std::optional<std::string> renumbered_data(const StoredValue& value,
-                                                                  std::uint32_t number) {
+  [[nodiscard]] static std::optional<std::string> data_with_database_number(
+      const StoredValue& value, std::uint32_t number) {
     if (value.type == ValueType::kString) return std::nullopt;
     std::string_view rest = value.data;
-    std::string head(collections::collection_detail::take_head(rest));
-    if (has_field_times(value)) {
-      collections::FieldExpiryTimes times = field_times(value);
+    std::string head(collections::collection_detail::take_metadata(rest));
+    if (has_field_expiry_times(value)) {
+      collections::FieldExpiryTimes times = field_expiry_times(value);
       const std::string sorted_set = collections::with_database_number(times.sorted_set, number);
       times.sorted_set = sorted_set;
-      head = times.head();
+      head = times.encoded();
     }
     std::string data;
-    collections::collection_detail::append_head(data, head);
+    collections::collection_detail::append_metadata(data, head);
     return data + collections::with_database_number(rest, number);
   }
 
@@ -208,15 +208,15 @@ class MoveSteps {
       ownership_.move = step.move;
       ownership_.counts.clear();
     }
-    if (step.move > ownership_.move && !ownership_.awaits_decision() &&
+    if (step.move > ownership_.move && !ownership_.has_undecided_move() &&
         state_.cluster_version >= ClusterVersion::k1_1)
       return {.kind = Outcome::Kind::kReply, .detail = UnownedRows::kPurging};
-    if (step.move != ownership_.move) return {kFailed};
-    if (ownership_.awaits_decision()) {
+    if (step.move != ownership_.move) return {kStepRefused};
+    if (ownership_.has_undecided_move()) {
       const bool is_source = std::exchange(ownership_.role, Role::kIdle) == Role::kSending;
       ownership_.is_closed = false;
-      if (step.has_moved) change_owner(step, is_source);
-      if (step.has_moved == is_source && ownership_.role != Role::kKeeping) discard_rows();
+      if (step.has_moved) transfer_key_ownership(step, is_source);
+      if (step.has_moved == is_source && ownership_.role != Role::kKeeping) discard_unowned_rows();
     }
     const UnownedRows old_rows =
         ownership_.role == Role::kKeeping ? UnownedRows::kKept : UnownedRows::kPurging;
@@ -226,7 +226,7 @@ class MoveSteps {
   }
 
   // Records that the moved keys have left this shard (if `is_source`) or now belong to it.
-  void change_owner(const MoveStep& step, bool is_source) {
+  void transfer_key_ownership(const MoveStep& step, bool is_source) {
     ownership_.absent =
         is_source ? ownership_.absent + ownership_.keys : ownership_.absent - ownership_.keys;
     ownership_.changed_in = step.routing_epoch;
@@ -243,28 +243,28 @@ class MoveSteps {
       keys_.adjust_key_count(
           is_source ? -static_cast<std::int64_t>(std::min(count.keys, counts_before.key_count))
                     : static_cast<std::int64_t>(count.keys));
-      keys_.adjust_expiring_count(is_source ? -static_cast<std::int64_t>(std::min(
-                                                  count.expiring, counts_before.expiring_count))
-                                            : static_cast<std::int64_t>(count.expiring));
+      keys_.adjust_expiring_key_count(is_source ? -static_cast<std::int64_t>(std::min(
+                                                      count.expiring, counts_before.expiring_count))
+                                                : static_cast<std::int64_t>(count.expiring));
     }
     keys_.report_all_keys_changed();
     if (is_source) return;
     keys_.schedule_expiry_scan(0);
     // Restart the record of deleted keys that WATCH relies on. A key that was absent at WATCH may
     // since have existed in the source shard, which this shard can't know.
-    if (state_.removals_since != Index{}) state_.removals_since = keys_.index();
+    if (state_.removals_since != Index{}) state_.removals_since = keys_.entry_index();
   }
   // Starts deleting the rows that this shard has kept after their keys moved to another shard.
   [[nodiscard]] Outcome::Kind release_old_rows() {
-    if (ownership_.role != Role::kKeeping) return kDone;
+    if (ownership_.role != Role::kKeeping) return kStepDone;
     ownership_.role = Role::kIdle;
-    discard_rows();
-    return kDone;
+    discard_unowned_rows();
+    return kStepDone;
   }
 
   // Starts deleting the rows of the keys that this shard does not keep. A database without
   // remaining keys just gets a new internal number, and compactions drop its rows.
-  void discard_rows() {
+  void discard_unowned_rows() {
     for (const KeyCount& count : ownership_.counts) {
       if (database_state_of(state_, count.database).key_count != 0) {
         ownership_.role = Role::kPurging;
@@ -276,20 +276,20 @@ class MoveSteps {
     }
   }
   // Deletes the rows listed in `step`, which a key move has left behind in this shard.
-  [[nodiscard]] Outcome::Kind purge(const MoveStep& step) {
-    if (ownership_.role != Role::kPurging) return kFailed;
+  [[nodiscard]] Outcome::Kind purge_listed_rows(const MoveStep& step) {
+    if (ownership_.role != Role::kPurging) return kStepRefused;
     for_each_row(step, [this](const MovedRow& row) {
       rows_.erase(row.key);
       ++state_.purged_rows;
     });
     if (step.kind == Kind::kPurged) ownership_.role = Role::kIdle;
-    return kDone;
+    return kStepDone;
   }
 
   Keyspace& keys_;
   Batch& rows_;
   MachineState& state_;
-  GuardWriter& guard_;
+  AccessStateWriter& access_state_;
   Ownership ownership_;
   std::string record_buffer_;
 };

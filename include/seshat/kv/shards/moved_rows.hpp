@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/moved_rows.hpp - the rows of keys that move: how they are found, recorded and sent.
 //
-//   RowScanner      the rows that exist: values, then their pages, and the marks of at_commit
-//   CodeScanner     scripts and functions, which the source keeps, too
+//   MovedRowScanner      the rows that exist: values, then their pages, and the marks of at_commit
+//   LuaCodeScanner     scripts and functions, which the source keeps, too
 //   ChangeRecorder  the rows that entries change during the move
 //
 // The pages of a collection are found through its key, because after RENAME they have another slot.
@@ -49,11 +49,11 @@ struct MovedRow {
     if (value) out += *value;
   }
   // Decodes the next row from `in`. Returns false if the bytes are damaged.
-  [[nodiscard]] bool read(collections::ByteReader& in) {
-    database = in.number32();
-    key = in.bytes(in.number());
-    const std::uint64_t size = in.number();
-    size == 0 ? value.reset() : void(value = in.bytes(size - 1));
+  [[nodiscard]] bool decode_from(collections::ByteReader& in) {
+    database = in.read_varint32();
+    key = in.read_bytes(in.read_varint());
+    const std::uint64_t size = in.read_varint();
+    size == 0 ? value.reset() : void(value = in.read_bytes(size - 1));
     return !in.failed() && !key.empty() && database < kMaxDatabases;
   }
 };
@@ -65,9 +65,9 @@ using MovedDatabases = std::map<std::uint32_t, std::uint32_t>;
 // Returns the databases that contain `keys`, as a map from internal number to SELECT index.
 [[nodiscard]] inline MovedDatabases databases_of(const KeySet& keys, const MachineState& state) {
   MovedDatabases databases;
-  if (!keys.slots.empty()) databases[state.databases.number(0)] = 0;
+  if (!keys.slots.empty()) databases[state.databases.storage_number(0)] = 0;
   for (const std::uint32_t database : keys.databases)
-    databases[state.databases.number(database)] = database;
+    databases[state.databases.storage_number(database)] = database;
   return databases;
 }
 
@@ -75,7 +75,7 @@ using MovedDatabases = std::map<std::uint32_t, std::uint32_t>;
 inline constexpr std::size_t kPageDatabaseOffset = 3;
 
 [[nodiscard]] inline bool is_collection_row(std::string_view row) {
-  return row.size() >= collections::kCollectionKeyBytes &&
+  return row.size() >= collections::kRowKeyPrefixBytes &&
          (row[0] == collections::kPagePrefix || row[0] == collections::kGarbagePrefix);
 }
 
@@ -86,31 +86,32 @@ inline constexpr std::size_t kPageDatabaseOffset = 3;
 // Appends the row key prefixes of the value's pages to `prefixes`.
 inline void add_page_prefixes(const StoredValue& value, std::deque<std::string>& prefixes) {
   if (value.type == ValueType::kString) return;
-  for (const std::string_view data : {value.data, field_times(value).sorted_set}) {
-    if (const auto header = collections::read_header(data))
-      prefixes.push_back(collections::collection_key(collections::kPagePrefix, header->id));
+  for (const std::string_view data : {value.data, field_expiry_times(value).sorted_set}) {
+    if (const auto header = collections::decode_tree_header(data))
+      prefixes.push_back(collections::row_key_prefix(collections::kPagePrefix, header->id));
   }
 }
 
 // Reads all rows of the keys that move, in chunks. Each read() may see a later state of the data.
-class RowScanner {
+class MovedRowScanner {
  public:
-  explicit RowScanner(const KeySet& keys)
-      : keys_(keys), slots_(keys.slots.empty() ? KeySet{{{0, kSlotCount - 1}}} : keys) {}
+  explicit MovedRowScanner(const KeySet& keys)
+      : moving_keys_(keys),
+        slots_to_scan_(keys.slots.empty() ? KeySet{{{0, kSlotCount - 1}}} : keys) {}
 
-  [[nodiscard]] bool has_read_all_values() const { return next_row_key_ == kImportKey; }
+  [[nodiscard]] bool has_read_all_values() const { return next_row_key_ == kImportProgressRowKey; }
   [[nodiscard]] bool has_read_all_pages() const { return unread_collections_.empty(); }
   // Returns whether one of the databases was flushed since the first read().
   [[nodiscard]] bool was_flushed() const { return was_flushed_; }
   // Returns the applied index that the last read() has seen.
   [[nodiscard]] Index last_read_index() const { return last_read_index_; }
   // Returns the percentage of the slots that have been scanned.
-  [[nodiscard]] std::uint32_t percent() const {
-    const std::optional<ValueKeyParts> place = parse_value_key(next_row_key_);
+  [[nodiscard]] std::uint32_t progress_percent() const {
+    const std::optional<ValueRowKeyParts> place = parse_value_row_key(next_row_key_);
     if (!place) return next_row_key_.empty() ? 0 : 100;
-    const KeyUnits all = slots_.units();
-    return static_cast<std::uint32_t>(100 -
-                                      100 * (all >> (place->position >> 48)).count() / all.count());
+    const KeyUnits all = slots_to_scan_.to_bitset();
+    return static_cast<std::uint32_t>(100 - 100 * (all >> (place->slot_and_hash >> 48)).count() /
+                                                all.count());
   }
   // Queues the pages of a renamed collection for reading, because the scan may already have passed
   // the collection's new name.
@@ -123,15 +124,15 @@ class RowScanner {
   [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
     std::string storage;
     MachineState state;
-    if (read_data_state(map, storage, state) != Lookup::kFound) return false;
+    if (read_machine_state(map, storage, state) != Lookup::kFound) return false;
     last_read_index_ = state.applied_index;
-    if (databases_.empty()) databases_ = databases_of(keys_, state);
-    was_flushed_ = databases_ != databases_of(keys_, state);
+    if (databases_.empty()) databases_ = databases_of(moving_keys_, state);
+    was_flushed_ = databases_ != databases_of(moving_keys_, state);
     if (was_flushed_) return true;
-    if (next_row_key_.empty()) next_row_key_ = first_row_from(0, 0);
-    remaining_bytes_ = static_cast<std::int64_t>(size_bytes);
+    if (next_row_key_.empty()) next_row_key_ = first_row_key_from(0, 0);
+    read_budget_bytes_ = static_cast<std::int64_t>(size_bytes);
     if (has_read_all_pages()) return read_values(map, rows);
-    while (!has_read_all_pages() && remaining_bytes_ > 0) {
+    while (!has_read_all_pages() && read_budget_bytes_ > 0) {
       if (!read_pages(map, rows)) return false;
     }
     return true;
@@ -144,7 +145,7 @@ class RowScanner {
     for (const MovedRow& page : pages) {
       if (!is_collection_row(page.key)) continue;
       const std::string prefix =
-          collections::kGarbagePrefix + page.key.substr(1, collections::kCollectionKeyBytes - 1);
+          collections::kGarbagePrefix + page.key.substr(1, collections::kRowKeyPrefixBytes - 1);
       if (std::exchange(last, prefix) == prefix) continue;
       const auto visit = [&](std::string_view row, std::string_view value) {
         append_row(row, value, page.database, rows);
@@ -156,55 +157,56 @@ class RowScanner {
   }
 
  private:
-  // The fixed amount that each scanned row is charged against `remaining_bytes_`.
+  // The fixed amount that each scanned row is charged against `read_budget_bytes_`.
   static constexpr std::int64_t kRowCostBytes = 128;
 
   void append_row(std::string_view row, std::string_view value, std::uint32_t database,
                   MovedRows& rows) {
     rows.push_back({std::string(row), std::string(value), database});
-    remaining_bytes_ -= static_cast<std::int64_t>(rows.back().size_bytes());
+    read_budget_bytes_ -= static_cast<std::int64_t>(rows.back().size_bytes());
   }
   // Returns the first row key to scan at or after `slot` and the internal database `number`. The
   // rows of database number 0 come first, sorted by slot. All other rows follow, sorted by slot and
   // then by database number.
-  [[nodiscard]] std::string first_row_from(KeyUnit slot, std::uint32_t number) const {
-    const SlotRange* range = slots_.first_range_from(slot);
-    if (number == 0 && (range == nullptr || !databases_.contains(0))) return first_row_from(0, 1);
+  [[nodiscard]] std::string first_row_key_from(KeyUnit slot, std::uint32_t number) const {
+    const SlotRange* range = slots_to_scan_.first_range_from(slot);
+    if (number == 0 && (range == nullptr || !databases_.contains(0)))
+      return first_row_key_from(0, 1);
     if (range == nullptr || (number != 0 && databases_.rbegin()->first == 0))
-      return {outbox::kPrefix};
-    if (range->first > slot) return first_row_from(range->first, std::min(number, 1U));
+      return {outbox::kProgressKeyPrefix};
+    if (range->first > slot) return first_row_key_from(range->first, std::min(number, 1U));
     const auto next = databases_.lower_bound(number);
-    return next == databases_.end() ? first_row_from(slot + 1, 1)
+    return next == databases_.end() ? first_row_key_from(slot + 1, 1)
                                     : first_row_key_at(next->first, std::uint64_t{slot} << 48);
   }
   // Continues the scan of value rows, and appends those of the moving keys to `rows`.
   [[nodiscard]] bool read_values(const OrderedMap& map, MovedRows& rows) {
     bool ok = true;
     const auto visit = [&](std::string_view row, std::string_view record, std::string& skip_to) {
-      if (remaining_bytes_ <= 0) {
+      if (read_budget_bytes_ <= 0) {
         next_row_key_ = row;
         return false;
       }
-      remaining_bytes_ -= kRowCostBytes;
-      if (const std::optional<ValueKeyParts> place = parse_value_key(row)) {
-        const auto slot = static_cast<KeyUnit>(place->position >> 48);
-        if (!slots_.has(slot) || !databases_.contains(place->number)) {
-          skip_to = first_row_from(slot, place->number);
+      read_budget_bytes_ -= kRowCostBytes;
+      if (const std::optional<ValueRowKeyParts> place = parse_value_row_key(row)) {
+        const auto slot = static_cast<KeyUnit>(place->slot_and_hash >> 48);
+        if (!slots_to_scan_.contains(slot) || !databases_.contains(place->database_number)) {
+          skip_to = first_row_key_from(slot, place->database_number);
           return true;
         }
         StoredValue value;
         ok = decode_value_row(record, value) == Lookup::kFound;
         add_page_prefixes(value, unread_collections_);
-        append_row(row, record, databases_.at(place->number), rows);
-      } else if (row[0] != outbox::kPrefix) {
-        skip_to = outbox::kPrefix;
-      } else if (keys_.has(outbox::unit_of_mark(row))) {
+        append_row(row, record, databases_.at(place->database_number), rows);
+      } else if (row[0] != outbox::kProgressKeyPrefix) {
+        skip_to = outbox::kProgressKeyPrefix;
+      } else if (moving_keys_.contains(outbox::unit_of_progress_key(row))) {
         append_row(row, record, 0, rows);
       }
       return ok;
     };
-    return map.scan_with_skips(std::exchange(next_row_key_, kImportKey), kImportKey, visit) ==
-               Lookup::kFound &&
+    return map.scan_with_skips(std::exchange(next_row_key_, kImportProgressRowKey),
+                               kImportProgressRowKey, visit) == Lookup::kFound &&
            ok;
   }
   [[nodiscard]] bool read_pages(const OrderedMap& map, MovedRows& rows) {
@@ -212,8 +214,8 @@ class RowScanner {
     const auto database = databases_.find(database_number_of_page(prefix));
     if (database == databases_.end()) return false;
     const auto visit = [&](std::string_view row, std::string_view page) {
-      remaining_bytes_ > 0 ? append_row(row, page, database->second, rows)
-                           : void(next_page_ = row.substr(prefix.size()));
+      read_budget_bytes_ > 0 ? append_row(row, page, database->second, rows)
+                             : void(next_page_ = row.substr(prefix.size()));
       return next_page_.empty();
     };
     const Lookup lookup =
@@ -222,8 +224,8 @@ class RowScanner {
     return lookup == Lookup::kFound;
   }
 
-  const KeySet keys_;
-  const KeySet slots_;
+  const KeySet moving_keys_;
+  const KeySet slots_to_scan_;
   MovedDatabases databases_;
   std::string next_row_key_;
   std::deque<std::string> unread_collections_;  // row key prefixes of the unread collections
@@ -231,7 +233,7 @@ class RowScanner {
   // The collections that add_renamed_collection() has queued, to avoid duplicates.
   std::set<std::string> renamed_collections_;
   // How many more bytes the current read() may process.
-  std::int64_t remaining_bytes_ = 0;
+  std::int64_t read_budget_bytes_ = 0;
   // The shard's applied index at the time of the last read.
   Index last_read_index_;
   bool was_flushed_ = false;
@@ -258,8 +260,9 @@ class PurgeScanner {
     for (MovedRow& row : found) {
       StoredValue value;
       const bool is_key =
-          parse_value_key(row.key) && decode_value_row(*row.value, value) == Lookup::kFound;
-      if (is_key && due_ms(value) != 0) expiry_key(due_ms(value), row.key, rows.emplace_back().key);
+          parse_value_row_key(row.key) && decode_value_row(*row.value, value) == Lookup::kFound;
+      if (is_key && expiry_index_time_ms(value) != 0)
+        build_expiry_row_key(expiry_index_time_ms(value), row.key, rows.emplace_back().key);
       (is_key ? deferred_key_rows_ : rows).push_back({std::move(row.key)});
     }
     if (!scanner_.has_read_all_pages()) return true;
@@ -268,16 +271,16 @@ class PurgeScanner {
   }
 
  private:
-  RowScanner scanner_;
+  MovedRowScanner scanner_;
   MovedRows
       deferred_key_rows_;  // main rows of keys, held back until read() has returned the keys' pages
 };
 
 // Reads the stored scripts and functions, to send them to another shard. Each pass returns the
 // scripts and functions that exist at its start, except those that an earlier pass has returned.
-class CodeScanner {
+class LuaCodeScanner {
  public:
-  explicit CodeScanner(bool with_functions) : includes_functions_(with_functions) {}
+  explicit LuaCodeScanner(bool with_functions) : includes_functions_(with_functions) {}
 
   // Starts another scan, to find the scripts and functions that were added since the last one.
   void begin_pass() { has_listed_rows_ = false; }
@@ -286,40 +289,41 @@ class CodeScanner {
   // Reads about `size_bytes` of the remaining rows from `map`, and appends them to `rows`. Returns
   // false if `map` can't be read.
   [[nodiscard]] bool read(const OrderedMap& map, std::size_t size_bytes, MovedRows& rows) {
-    if (!std::exchange(has_listed_rows_, true)) list_rows(map);
+    if (!std::exchange(has_listed_rows_, true)) list_rows_to_send(map);
     for (; !remaining_rows_.empty() && size_bytes != 0; remaining_rows_.pop_front()) {
       MovedRow& row = remaining_rows_.front();
       if (sent_rows_.contains({row.key, row.database})) continue;
-      row.value = get(map, row.key);
+      row.value = read_row(map, row.key);
       const bool is_list = row.key.size() == 1;
       if (!is_list && !row.value) continue;
       if (!is_list) sent_rows_.emplace(row.key, row.database);
       size_bytes -= std::min(size_bytes, row.size_bytes());
       rows.push_back(std::move(row));
     }
-    return ok_;
+    return all_reads_ok_;
   }
 
  private:
-  [[nodiscard]] std::optional<std::string> get(const OrderedMap& map, const std::string& key) {
+  [[nodiscard]] std::optional<std::string> read_row(const OrderedMap& map, const std::string& key) {
     std::string value;
     const Lookup lookup = map.get(key, value);
-    ok_ = ok_ && (lookup == Lookup::kFound || lookup == Lookup::kAbsent);
+    all_reads_ok_ = all_reads_ok_ && (lookup == Lookup::kFound || lookup == Lookup::kAbsent);
     return lookup == Lookup::kFound ? std::optional(std::move(value)) : std::nullopt;
   }
 
   // Fills `remaining_rows_` with the row keys of all scripts and, if wanted, function libraries.
-  void list_rows(const OrderedMap& map) {
+  void list_rows_to_send(const OrderedMap& map) {
     constexpr std::size_t kSha1Bytes = 20;
     remaining_rows_.clear();
     for (const std::uint32_t source : {0U, 1U}) {
-      const std::string all = get(map, {kScriptPrefix, static_cast<char>(source)}).value_or("");
+      const std::string all =
+          read_row(map, {kScriptPrefix, static_cast<char>(source)}).value_or("");
       for (std::size_t at = 0; at < all.size(); at += kSha1Bytes)
         remaining_rows_.push_back({kScriptPrefix + all.substr(at, kSha1Bytes), {}, source});
     }
     if (!includes_functions_) return;
     std::vector<FunctionLibrary> libraries;
-    ok_ = ok_ && read_libraries(map, libraries) != Lookup::kFailed;
+    all_reads_ok_ = all_reads_ok_ && read_libraries(map, libraries) != Lookup::kFailed;
     for (const FunctionLibrary& library : libraries)
       remaining_rows_.push_back({kFunctionPrefix + library.sha1});
     remaining_rows_.push_back({{kFunctionPrefix}});
@@ -331,36 +335,37 @@ class CodeScanner {
   // Whether the current pass has already filled `remaining_rows_`.
   bool has_listed_rows_ = false;
   // Whether all reads have succeeded so far.
-  bool ok_ = true;
+  bool all_reads_ok_ = true;
 };
 
 // A Batch wrapper that records writes to keys while this node sends them to another shard. It keeps
-// only the last value of each row. The move fails at kMaxBytes of changes, but the sender blocks
+// only the last value of each row. The move fails at kMaxRecordedBytes of changes, but the sender blocks
 // access to the keys long before that.
 class ChangeRecorder final : public Batch, public KeyObserver {
  public:
   // The size limit for recorded changes. The key move fails if they exceed it.
-  static constexpr std::size_t kMaxBytes = 32 << 20;
+  static constexpr std::size_t kMaxRecordedBytes = 32 << 20;
   struct Changes {
     // The changed rows, sorted by row key. This order puts a collection's page before the row that
     // schedules the page's deletion.
     std::map<std::string, MovedRow> rows;
-    std::deque<std::string> renamed;  // for each renamed collection, the key prefix of its pages
+    std::deque<std::string>
+        renamed_collections;  // for each renamed collection, the key prefix of its pages
   };
 
   // ---- Called on the event loop
   // Starts recording changes for the move with this number, or stops if `move` is 0. Call it before
   // proposing the log entry that starts the move.
-  void record(std::uint64_t move) {
+  void set_recorded_move(std::uint64_t move) {
     const std::lock_guard lock(mutex_);
-    restart(move);
+    restart_recording(move);
   }
   // Returns whether changes are being recorded for `move`. Recording stops when a snapshot is
   // installed or too many changes accumulate.
   [[nodiscard]] bool is_recording(std::uint64_t move) const { return move_number_ == move; }
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
   // Removes and returns the row changes that have been published so far.
-  [[nodiscard]] Changes take() {
+  [[nodiscard]] Changes take_changes() {
     const std::lock_guard lock(mutex_);
     size_bytes_ = 0;
     return std::exchange(published_changes_, {});
@@ -370,25 +375,26 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   void begin_entry(Batch& batch, const Ownership& ownership, const MachineState& state) {
     batch_ = &batch;
     if (std::exchange(batch_move_number_, ownership.move) == ownership.move) return;
-    keys_ = ownership.keys;
-    databases_ = databases_of(keys_, state);
-    undo();
+    moving_keys_ = ownership.keys;
+    databases_ = databases_of(moving_keys_, state);
+    roll_back();
   }
-  // Makes the current batch's recorded changes available to take().
-  void publish() {
-    if (rows_.empty()) return;
+  // Makes the current batch's recorded changes available to take_changes().
+  void publish_batch_changes() {
+    if (batch_rows_.empty()) return;
     const std::lock_guard lock(mutex_);
-    if (size_bytes_ > kMaxBytes || has_lost_rows_) restart(0);
-    if (move_number_ != batch_move_number_) return undo();
-    for (MovedRow& row : rows_) {
+    if (size_bytes_ > kMaxRecordedBytes || has_dropped_rows_) restart_recording(0);
+    if (move_number_ != batch_move_number_) return roll_back();
+    for (MovedRow& row : batch_rows_) {
       const auto [at, is_new] = published_changes_.rows.try_emplace(row.key);
       size_bytes_ +=
           row.size_bytes() + (is_new ? 2 * sizeof(MovedRow) : 0 - at->second.size_bytes());
       at->second = std::move(row);
     }
-    published_changes_.renamed.insert(published_changes_.renamed.end(),
-                                      renamed_collections_.begin(), renamed_collections_.end());
-    undo();
+    published_changes_.renamed_collections.insert(published_changes_.renamed_collections.end(),
+                                                  renamed_collections_.begin(),
+                                                  renamed_collections_.end());
+    roll_back();
   }
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
@@ -399,41 +405,42 @@ class ChangeRecorder final : public Batch, public KeyObserver {
     return batch_->scan_with_skips(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
-    if (const auto database = database_of(key))
-      add({std::string(key), std::string(value), *database});
+    if (const auto database = database_if_moving(key))
+      record_changed_row({std::string(key), std::string(value), *database});
     batch_->put(key, value);
   }
   void erase(std::string_view key) override {
-    if (const auto database = database_of(key)) add({std::string(key), {}, *database});
+    if (const auto database = database_if_moving(key))
+      record_changed_row({std::string(key), {}, *database});
     batch_->erase(key);
   }
   // Forgets the changes recorded for this batch. The caller must undo the wrapped batch itself.
-  void undo() override {
-    rows_.clear();
+  void roll_back() override {
+    batch_rows_.clear();
     batch_bytes_ = 0;
-    has_lost_rows_ = false;
+    has_dropped_rows_ = false;
     renamed_collections_.clear();
   }
-  void on_key(std::uint32_t database, std::string_view key) override {
-    is_key_moving_ = keys_.has(unit_of(database, slot_of(key)));
+  void on_key_access(std::uint32_t database, std::string_view key) override {
+    is_current_key_moving_ = moving_keys_.contains(key_unit_of(database, slot_of(key)));
   }
   // Records the page prefixes of a renamed collection, if its key is moving to another shard.
   void on_rename(const StoredValue& value) override {
-    if (is_key_moving_) add_page_prefixes(value, renamed_collections_);
+    if (is_current_key_moving_) add_page_prefixes(value, renamed_collections_);
   }
 
  private:
   // Records a changed row, or drops it if this batch has exceeded its size limit. The limit exists
   // because one write can change pages millions of times. After a drop, the move copies the keys
   // again.
-  void add(MovedRow row) {
-    has_lost_rows_ = batch_bytes_ > 4 * kMaxBytes;
-    if (has_lost_rows_) return;
+  void record_changed_row(MovedRow row) {
+    has_dropped_rows_ = batch_bytes_ > 4 * kMaxRecordedBytes;
+    if (has_dropped_rows_) return;
     batch_bytes_ += row.size_bytes() + sizeof(row);
-    rows_.push_back(std::move(row));
+    batch_rows_.push_back(std::move(row));
   }
   // Discards the published changes, and starts recording for the key move `move` (0: none).
-  void restart(std::uint64_t move) {
+  void restart_recording(std::uint64_t move) {
     move_number_ = move;
     published_changes_ = {};
     size_bytes_ = 0;
@@ -441,12 +448,14 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   // Returns the database of a row that moves, or nullopt if the row does not move. A collection's
   // page is assumed to belong to the key that was accessed last. The assumption is safe, because no
   // command may carry a value between a slot that moves and one that does not.
-  [[nodiscard]] std::optional<std::uint32_t> database_of(std::string_view row) const {
-    if (row[0] == outbox::kPrefix)
-      return keys_.has(outbox::unit_of_mark(row)) ? std::optional(0U) : std::nullopt;
-    const std::optional<ValueKeyParts> place = parse_value_key(row);
-    if (!is_key_moving_ || (!place && !is_collection_row(row))) return std::nullopt;
-    const auto found = databases_.find(place ? place->number : database_number_of_page(row));
+  [[nodiscard]] std::optional<std::uint32_t> database_if_moving(std::string_view row) const {
+    if (row[0] == outbox::kProgressKeyPrefix)
+      return moving_keys_.contains(outbox::unit_of_progress_key(row)) ? std::optional(0U)
+                                                                      : std::nullopt;
+    const std::optional<ValueRowKeyParts> place = parse_value_row_key(row);
+    if (!is_current_key_moving_ || (!place && !is_collection_row(row))) return std::nullopt;
+    const auto found =
+        databases_.find(place ? place->database_number : database_number_of_page(row));
     return found == databases_.end() ? std::nullopt : std::optional(found->second);
   }
 
@@ -455,17 +464,17 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   // The id of the key move for which this batch's changes are recorded.
   std::uint64_t batch_move_number_ = 0;
   // The slots and databases that are moving to another shard.
-  KeySet keys_;
+  KeySet moving_keys_;
   MovedDatabases databases_;
   // Whether the key that was accessed last is moving to another shard.
-  bool is_key_moving_ = false;
+  bool is_current_key_moving_ = false;
   // The rows of moving keys that this batch has changed.
-  std::vector<MovedRow> rows_;
+  std::vector<MovedRow> batch_rows_;
   std::deque<std::string> renamed_collections_;
-  std::size_t batch_bytes_ = 0;  // total size of `rows_`
+  std::size_t batch_bytes_ = 0;  // total size of `batch_rows_`
   // Whether changes were dropped because the batch was too large. The move must then copy the keys
   // again.
-  bool has_lost_rows_ = false;
+  bool has_dropped_rows_ = false;
 
   std::mutex mutex_;  // held while the members below change
   // The id of the key move whose changes are being recorded; 0: none.

@@ -19,7 +19,8 @@
 namespace seshat {
 
 // Returns which keys one command may use, given the scope of its log entry.
-[[nodiscard]] inline KeyScope scope_of(KeyScope entry_scope, std::uint32_t database, Args args) {
+[[nodiscard]] inline KeyScope key_scope_of_command(KeyScope entry_scope, std::uint32_t database,
+                                                   Args args) {
   using Kind = KeyScope::Kind;
   if (entry_scope.kind != Kind::kEachSlot) return entry_scope;
   if (database != 0) return {Kind::kDatabase};
@@ -28,57 +29,63 @@ namespace seshat {
 }
 
 // Returns the identifier under which `key` is locked: its slot or database, and a nonzero hash.
-[[nodiscard]] inline ReadWriteSet::Key lock_of(std::uint32_t database, std::string_view key) {
-  return {unit_of(database, slot_of(key)), static_cast<std::uint32_t>(key_hash(key) >> 16) | 1};
+[[nodiscard]] inline ReadWriteSet::LockId lock_id_of(std::uint32_t database, std::string_view key) {
+  return {key_unit_of(database, slot_of(key)), static_cast<std::uint32_t>(key_hash(key) >> 16) | 1};
 }
 
 namespace read_write_set_detail {
 
 // Marks all keys of `database` as used. For database 0, marks all keys of the shard.
-inline void add_database(ReadWriteSet& used, std::uint32_t database) {
-  database == 0 ? void(used.uses_all_keys = true) : used.keys.push_back({unit_of(database, 0)});
+inline void add_whole_database(ReadWriteSet& used, std::uint32_t database) {
+  database == 0 ? void(used.uses_all_keys = true) : used.keys.push_back({key_unit_of(database, 0)});
 }
 
 // Adds the keys of a command to `used`. For a script, adds the whole slot, database or shard that
 // the script may access, because a script may use keys that it does not declare.
-inline void add_command(ReadWriteSet& used, const Command& command, Args args,
-                        std::uint32_t database, KeyScope scope) {
+inline void add_command_keys(ReadWriteSet& used, const Command& command, Args args,
+                             std::uint32_t database, KeyScope scope) {
   used.writes = used.writes || command.is_write();
-  if (command.has(kScripting) && command.reach == Reach::kKeys) {
-    scope = scope_of(scope, database, args);
+  if (command.has_flag(kScripting) && command.access_scope == AccessScope::kKeys) {
+    scope = key_scope_of_command(scope, database, args);
     if (scope.kind == KeyScope::Kind::kAll) used.uses_all_keys = true;
-    if (scope.kind == KeyScope::Kind::kDatabase) add_database(used, database);
+    if (scope.kind == KeyScope::Kind::kDatabase) add_whole_database(used, database);
     if (scope.kind == KeyScope::Kind::kSlot) used.keys.push_back({scope.slot});
     return;
   }
   for_each_key(command, args,
-               [&](std::string_view key) { used.keys.push_back(lock_of(database, key)); });
-  if (command.reach == Reach::kCode || !key_scope::shard_scope_error(command, args, true).empty())
+               [&](std::string_view key) { used.keys.push_back(lock_id_of(database, key)); });
+  if (command.access_scope == AccessScope::kStoredScripts ||
+      !key_scope::cross_shard_error(command, args, true).empty())
     return void(used.uses_all_keys = true);
-  if (command.reach == Reach::kSlot || !key_scope::shard_scope_error(command, args, false).empty())
-    add_database(used, database);
+  if (command.access_scope == AccessScope::kSlot ||
+      !key_scope::cross_shard_error(command, args, false).empty())
+    add_whole_database(used, database);
 }
 
-inline void add_command(ReadWriteSet& used, Args args, std::uint32_t database, KeyScope scope) {
+inline void add_command_keys(ReadWriteSet& used, Args args, std::uint32_t database,
+                             KeyScope scope) {
   const Command* command = args.empty() ? nullptr : kv::find(args);
-  if (command != nullptr && arity_fits(*command, args.size()))
-    add_command(used, *command, args, database, scope);
+  if (command != nullptr && has_valid_arity(*command, args.size()))
+    add_command_keys(used, *command, args, database, scope);
 }
 
 // Adds the watched keys and the command keys of an encoded transaction to `used`.
-inline void add_transaction(ReadWriteSet& used, Args arguments, KeyScope scope) {
-  const TransactionRecord record = read_transaction(arguments).value_or(TransactionRecord{});
-  for (const auto& [key, token] : record.watched) used.keys.push_back(lock_of(token.database, key));
-  for (const auto& [database, args] : record.commands) add_command(used, args, database, scope);
+inline void add_transaction_keys(ReadWriteSet& used, Args arguments, KeyScope scope) {
+  const TransactionRecord record = decode_transaction(arguments).value_or(TransactionRecord{});
+  for (const auto& [key, token] : record.watched)
+    used.keys.push_back(lock_id_of(token.database, key));
+  for (const auto& [database, args] : record.commands)
+    add_command_keys(used, args, database, scope);
 }
 
 // Adds to `used` the keys of an outbox operation: the Redis commands that SQL transactions queued.
-inline void add_outbox(ReadWriteSet& used, const Operation& operation) {
-  const outbox::Record record = outbox::read_record(operation.arguments).value_or(outbox::Record{});
+inline void add_outbox_keys(ReadWriteSet& used, const Operation& operation) {
+  const outbox::CommandBatch record =
+      outbox::decode_command_batch(operation.arguments).value_or(outbox::CommandBatch{});
   used.writes = true;
   for (const auto& [id, database, args] : record.rows) {
-    used.keys.push_back({outbox::unit_of_row(database, args)});
-    add_command(used, args, database, operation.scope);
+    used.keys.push_back({outbox::key_unit_of_command(database, args)});
+    add_command_keys(used, args, database, operation.scope);
   }
 }
 
@@ -88,7 +95,7 @@ inline void add_outbox(ReadWriteSet& used, const Operation& operation) {
 [[nodiscard]] inline ReadWriteSet read_write_set_of(const Command& command, Args args,
                                                     std::uint32_t database, KeyScope scope) {
   ReadWriteSet used;
-  read_write_set_detail::add_command(used, command, args, database, scope);
+  read_write_set_detail::add_command_keys(used, command, args, database, scope);
   std::ranges::sort(used.keys);
   return used;
 }
@@ -107,25 +114,25 @@ inline void add_outbox(ReadWriteSet& used, const Operation& operation) {
   if (args.empty()) return used;
   switch (operation.type) {
     case OperationType::kSet:
-      return {.keys = {lock_of(0, args[0])}, .writes = true};
+      return {.keys = {lock_id_of(0, args[0])}, .writes = true};
     case OperationType::kDelete:
       used.writes = true;
-      for (const std::string_view key : args) used.keys.push_back(lock_of(0, key));
+      for (const std::string_view key : args) used.keys.push_back(lock_id_of(0, key));
       break;
     case OperationType::kCommand:
-      read_write_set_detail::add_command(used, args, operation.database, operation.scope);
+      read_write_set_detail::add_command_keys(used, args, operation.database, operation.scope);
       break;
     case OperationType::kTransaction:
     case OperationType::kScripts:
-      read_write_set_detail::add_transaction(used, args, operation.scope);
+      read_write_set_detail::add_transaction_keys(used, args, operation.scope);
       break;
     case OperationType::kOutbox:
     case OperationType::kOutboxScripts:
-      read_write_set_detail::add_outbox(used, operation);
+      read_write_set_detail::add_outbox_keys(used, operation);
       break;
     case OperationType::kCommitStep:
     case OperationType::kCommitScripts:
-      read_write_set_detail::add_transaction(used, args.subspan(1), operation.scope);
+      read_write_set_detail::add_transaction_keys(used, args.subspan(1), operation.scope);
       // An empty transaction locks the whole shard, for a backup; see CommitStep::home.
       used.uses_all_keys = used.uses_all_keys || args.size() == 2;
       break;

@@ -5,7 +5,7 @@
 // can be in two shards or in none, and a transaction can be decided in one shard and open in
 // another.
 //
-//   1. add()                   applies the whole log of a shard, in memory
+//   1. load_and_replay_shard()                   applies the whole log of a shard, in memory
 //   2. resolve_transactions()  commits what any shard knows as committed, and aborts the rest
 //   3. assign_keys()           gives each slot and database to the shard with its newest complete copy
 //
@@ -24,12 +24,12 @@
 namespace seshat {
 
 // Applies the log entries whose index is above `applied`, and writes their changes to `rows`.
-[[nodiscard]] inline Result<void> replay(StateMachine& machine,
-                                         std::span<const raft::Entry> entries, Index applied,
-                                         Batch& rows) {
+[[nodiscard]] inline Result<void> replay_log_entries(StateMachine& machine,
+                                                     std::span<const raft::Entry> entries,
+                                                     Index applied, Batch& rows) {
   for (const raft::Entry& entry : entries) {
     if (entry.index <= applied) continue;
-    TrialBatch batch(rows);
+    DryRunBatch batch(rows);
     if (const auto outcomes = machine.apply(batch, {entry}); !outcomes) return outcomes.error();
     for (const auto& [key, value] : batch.take_changes()) {
       if (value) {
@@ -38,24 +38,24 @@ namespace seshat {
         rows.erase(key);
       }
     }
-    machine.committed();
+    machine.on_batch_visible();
   }
   return {};
 }
 
 // Makes the shards of a surviving node consistent with each other during a recovery.
-class RecoveredShards {
+class ShardReconciler {
  public:
   // Keeps references to `map` and `plan`, both of which the recovery modifies.
-  RecoveredShards(ShardMap& map, RecoveryPlan& plan) : map_(map), plan_(plan) {}
+  ShardReconciler(ShardMap& map, RecoveryPlan& plan) : shard_map_(map), plan_(plan) {}
 
   // Loads the surviving replica of shard `id`, and replays its log.
-  [[nodiscard]] Result<void> add(GroupId id, const Survivor::Group& group);
+  [[nodiscard]] Result<void> load_and_replay_shard(GroupId id, const SurvivingNode::Group& group);
   // Finishes the prepared multi-shard transactions: commits those with a surviving commit decision,
   // and aborts the others. Also records which transactions were partly lost.
   [[nodiscard]] Result<void> resolve_transactions();
   // Assigns each slot and database to the shard that has the newest complete copy of its keys. Also
-  // raises the map's epoch above every epoch that a shard knows, and fills RecoveryPlan::restarts.
+  // raises the map's epoch above every epoch that a shard knows, and fills RecoveryPlan::recovered_groups.
   [[nodiscard]] Result<void> assign_keys();
 
  private:
@@ -66,17 +66,18 @@ class RecoveredShards {
     explicit Shard(const OrderedMap& disk) : rows(disk) {}
 
     [[nodiscard]] Result<void> apply(std::span<const raft::Entry> entries) {
-      if (Result<void> done = replay(machine, entries, state.applied_index, rows); !done)
+      if (Result<void> done = replay_log_entries(machine, entries, state.applied_index, rows);
+          !done)
         return done;
-      const Result<MachineState> after = detail::read_state(rows, kDataStateKey);
+      const Result<MachineState> after = detail::read_machine_state(rows, kMachineStateRowKey);
       if (!after) return after.error();
       state = *after;
-      ownership = *machine.guard().current()->ownership;
+      ownership = *machine.access_state().current()->ownership;
       return {};
     }
 
-    TrialBatch rows;
-    KeyValueMachine machine;
+    DryRunBatch rows;
+    KeyValueStateMachine machine;
     MachineState state;
     Ownership ownership;
     // Log entries before this time were compacted away; 0 if the log is complete.
@@ -114,11 +115,11 @@ class RecoveredShards {
   // Updates the shard's ownership record, key counts and map entry to match its assigned keys.
   [[nodiscard]] Result<void> rewrite_ownership(GroupId id, Shard& shard, const KeyUnits& lost);
   // Recounts the keys that are assigned to the shard, and stores the counts in the shard's state.
-  [[nodiscard]] static Result<void> count_keys(Shard& shard);
+  [[nodiscard]] static Result<void> recount_keys(Shard& shard);
 
-  ShardMap& map_;
+  ShardMap& shard_map_;
   RecoveryPlan& plan_;
-  const RoutingTable routing_{map_};  // the routing before the recovery
+  const RoutingTable routing_before_recovery_{shard_map_};  // the routing before the recovery
   std::map<GroupId, Shard> shards_;
   std::map<TransactionId, Transaction> transactions_;
 };
@@ -127,15 +128,16 @@ class RecoveredShards {
 // Bodies
 // =================================================================================================
 
-inline Result<void> RecoveredShards::add(GroupId id, const Survivor::Group& group) {
+inline Result<void> ShardReconciler::load_and_replay_shard(GroupId id,
+                                                           const SurvivingNode::Group& group) {
   Shard& shard = shards_.try_emplace(id, *group.rows).first->second;
   if (const auto state = shard.machine.restore(*group.rows); !state) return state.error();
-  shard.machine.committed();
+  shard.machine.on_batch_visible();
   shard.state = group.state;
   if (group.log.base_index != Index{}) shard.log_start_time_ms = group.state.time_ms;
   for (const raft::Entry& entry : group.log.entries) {
     if (entry.type != raft::EntryType::kNormal) continue;
-    const Result<Operation> operation = codec::decode_operation(detail::payload(entry));
+    const Result<Operation> operation = codec::decode_operation(detail::entry_payload(entry));
     if (!operation) return operation.error();
     shard.log_start_time_ms = std::min(shard.log_start_time_ms, operation->time_ms);
     record_commit_step(id, *operation);
@@ -147,8 +149,8 @@ inline Result<void> RecoveredShards::add(GroupId id, const Survivor::Group& grou
 
 // Records what a log entry of the shard `id` reveals about a multi-shard transaction. The stored
 // commit decision is deleted when all shards have finished, so only the logs may still show it.
-inline void RecoveredShards::record_commit_step(GroupId id, const Operation& operation) {
-  const std::optional<CommitStep> step = commit_step_of(operation);
+inline void ShardReconciler::record_commit_step(GroupId id, const Operation& operation) {
+  const std::optional<CommitStep> step = decode_commit_step(operation);
   if (!step) return;
   for (const TransactionId forgotten : step->forgotten)
     transactions_[forgotten].is_committed = true;
@@ -163,7 +165,7 @@ inline void RecoveredShards::record_commit_step(GroupId id, const Operation& ope
   transaction.shards.insert({id, step->home == GroupId{} ? id : step->home});
   transaction.shards.insert(step->others.begin(), step->others.end());
   std::vector<std::string>& keys = transaction.surviving_parts[id];
-  const auto part = read_transaction(Args(operation.arguments).subspan(1));
+  const auto part = decode_transaction(Args(operation.arguments).subspan(1));
   if (!part || !read_write_set_of(operation).writes) return;
   for (const auto& command : part->commands) {
     const std::vector<std::string_view> named = kv::keys_of(command.args);
@@ -171,9 +173,9 @@ inline void RecoveredShards::record_commit_step(GroupId id, const Operation& ope
   }
 }
 
-inline Result<void> RecoveredShards::resolve_transactions() {
+inline Result<void> ShardReconciler::resolve_transactions() {
   for (auto& [id, shard] : shards_) {
-    for (const auto& decided : shard.machine.guard().current()->committed)
+    for (const auto& decided : shard.machine.access_state().current()->committed)
       transactions_[decided->step.id].is_committed = true;
   }
   for (auto& [id, shard] : shards_) {
@@ -185,7 +187,7 @@ inline Result<void> RecoveredShards::resolve_transactions() {
                          std::make_shared<const std::string>(
                              codec::encode(Operation{OperationType::kCommitStep, 0, {head}}))});
     };
-    const std::shared_ptr<const Guard> guard = shard.machine.guard().current();
+    const std::shared_ptr<const ShardAccessState> guard = shard.machine.access_state().current();
     for (const auto& open : guard->prepared) {
       Transaction& transaction = transactions_[open->step.id];
       transaction.surviving_parts.try_emplace(id);
@@ -201,7 +203,7 @@ inline Result<void> RecoveredShards::resolve_transactions() {
   return {};
 }
 
-inline void RecoveredShards::record_if_partly_lost(const Transaction& transaction) {
+inline void ShardReconciler::record_if_partly_lost(const Transaction& transaction) {
   if (!transaction.is_committed) return;
   RecoveryLosses::TornCommand torn;
   for (const GroupId id : transaction.shards) {
@@ -212,41 +214,45 @@ inline void RecoveredShards::record_if_partly_lost(const Transaction& transactio
       torn.lost_shards.push_back(id);
     }
   }
-  if (!torn.lost_shards.empty() && !torn.keys.empty()) plan_.losses.torn.push_back(std::move(torn));
+  if (!torn.lost_shards.empty() && !torn.keys.empty())
+    plan_.losses.torn_commands.push_back(std::move(torn));
 }
 
 // ---- Keys ---------------------------------------------------------------------------------------
 
 // Computes which slots and databases the shard stores and serves. It scans the rows, because before
 // version 1.1 a shard did not record which keys it had received.
-inline Result<void> RecoveredShards::find_stored_and_served_keys(GroupId id, Shard& shard) {
+inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id, Shard& shard) {
   const auto visit = [&](std::string_view row, std::string_view, std::string& skip_to) {
-    const std::optional<ValueKeyParts> place = parse_value_key(row);
+    const std::optional<ValueRowKeyParts> place = parse_value_row_key(row);
     if (!place) return true;
-    const std::uint64_t slot = place->position >> 48;
-    if (const auto database = shard.state.databases.database_of(place->number))
-      shard.stored_keys.set(unit_of(*database, static_cast<Slot>(slot)));
-    skip_to = place->number == 0 ? first_row_key_at(0, (slot + 1) << 48)
-                                 : first_row_key_at(place->number + 1, slot << 48);
+    const std::uint64_t slot = place->slot_and_hash >> 48;
+    if (const auto database = shard.state.databases.find_by_storage_number(place->database_number))
+      shard.stored_keys.set(key_unit_of(*database, static_cast<Slot>(slot)));
+    skip_to = place->database_number == 0
+                  ? first_row_key_at(0, (slot + 1) << 48)
+                  : first_row_key_at(place->database_number + 1, slot << 48);
     return true;
   };
   if (shard.rows.scan_with_skips(std::string(1, kValuePrefix),
-                                 std::string(1, kNumberedValuePrefix + 1), visit) != Lookup::kFound)
+                                 std::string(1, kValueWithDatabasePrefix + 1),
+                                 visit) != Lookup::kFound)
     return unreadable_keys_error();
   const Ownership& ownership = shard.ownership;
-  KeyUnits ever_owned =
-      shard.stored_keys | ownership.keys.units() | ownership.received.value_or(KeySet{}).units();
-  const RoutingTable initial_routing(founding_map(founding_shards(routing_.map())));
+  KeyUnits ever_owned = shard.stored_keys | ownership.keys.to_bitset() |
+                        ownership.received.value_or(KeySet{}).to_bitset();
+  const RoutingTable initial_routing(
+      initial_shard_map(initial_shard_count(routing_before_recovery_.map())));
   for (KeyUnit unit = 0; unit < kKeyUnitCount; ++unit) {
     if (initial_routing.shard_of(unit) == id && unit != kSlotCount) ever_owned.set(unit);
   }
-  shard.served_keys = ever_owned & ~ownership.absent.units();
+  shard.served_keys = ever_owned & ~ownership.absent.to_bitset();
   const bool awaits_move_decision =
-      map_.move && map_.move->number == ownership.move && ownership.is_closed;
-  const GroupInfo& info = *routing_.find(id);
+      shard_map_.move && shard_map_.move->number == ownership.move && ownership.is_closed;
+  const GroupInfo& info = *routing_before_recovery_.find_group(id);
   const bool differs = ownership.changed_in < info.changed_in ||
-                       (ownership.absent.units() & info.keys().units()).any() ||
-                       (shard.served_keys & shard.stored_keys & ~info.keys().units()).any();
+                       (ownership.absent.to_bitset() & info.keys().to_bitset()).any() ||
+                       (shard.served_keys & shard.stored_keys & ~info.keys().to_bitset()).any();
   if (differs && !awaits_move_decision) plan_.lagging_shards.push_back(id);
   return {};
 }
@@ -254,12 +260,12 @@ inline Result<void> RecoveredShards::find_stored_and_served_keys(GroupId id, Sha
 // Returns the shard with the newest complete copy of the slot or database `unit`, or null. Only one
 // move runs at a time, so the shard with the later move has the newer copy. Within a move, the
 // target wins once it has received all rows, unless the source knows that the move was cancelled.
-inline RecoveredShards::Shard* RecoveredShards::shard_with_newest_copy(KeyUnit unit) {
+inline ShardReconciler::Shard* ShardReconciler::shard_with_newest_copy(KeyUnit unit) {
   enum Stage : std::uint8_t { kOld, kComplete, kDecided };
   Shard* newest = nullptr;
   std::pair<std::uint64_t, Stage> newest_move_and_stage;
   for (auto& [id, shard] : shards_) {
-    const Role role = shard.ownership.keys.has(unit) ? shard.ownership.role : Role::kIdle;
+    const Role role = shard.ownership.keys.contains(unit) ? shard.ownership.role : Role::kIdle;
     std::optional<Stage> stage;
     if (shard.served_keys[unit]) stage = kDecided;
     if (role == Role::kSending || role == Role::kKeeping) stage = kOld;
@@ -275,31 +281,32 @@ inline RecoveredShards::Shard* RecoveredShards::shard_with_newest_copy(KeyUnit u
 
 // Returns whether the slot or database `unit` was empty when it moved to the shard `owner`. Before
 // version 1.1, moving an empty slot or database left no trace in the receiving shard.
-inline bool RecoveredShards::was_received_empty(GroupId owner, KeyUnit unit) const {
+inline bool ShardReconciler::was_received_empty(GroupId owner, KeyUnit unit) const {
   if (!shards_.contains(owner)) return false;
   const Ownership& ownership = shards_.at(owner).ownership;
-  if (ownership.absent.has(unit) || ownership.move == 0 ||
-      ownership.changed_in < routing_.find(owner)->changed_in)
+  if (ownership.absent.contains(unit) || ownership.move == 0 ||
+      ownership.changed_in < routing_before_recovery_.find_group(owner)->changed_in)
     return false;
   return std::ranges::none_of(shards_, [&](const auto& other) {
-    return other.second.ownership.move > ownership.move && other.second.ownership.keys.has(unit);
+    return other.second.ownership.move > ownership.move &&
+           other.second.ownership.keys.contains(unit);
   });
 }
 
-inline Result<void> RecoveredShards::assign_keys() {
+inline Result<void> ShardReconciler::assign_keys() {
   for (auto& [id, shard] : shards_) {
     if (Result<void> found = find_stored_and_served_keys(id, shard); !found) return found;
-    map_.epoch = std::max({map_.epoch, shard.ownership.move + 1, shard.ownership.changed_in + 1,
-                           shard.ownership.rules_since + 1});
+    shard_map_.epoch = std::max({shard_map_.epoch, shard.ownership.move + 1,
+                                 shard.ownership.changed_in + 1, shard.ownership.rules_since + 1});
   }
   KeyUnits lost;
-  for (const GroupInfo& owner : routing_.map().shards) {
+  for (const GroupInfo& owner : routing_before_recovery_.map().shards) {
     owner.keys().for_each([&](KeyUnit unit) {
       Shard* shard = shard_with_newest_copy(unit);
       if (shard == nullptr && was_received_empty(owner.id, unit)) shard = &shards_.at(owner.id);
       (shard != nullptr ? shard->assigned_keys : lost).set(unit);
     });
-    if (!shards_.contains(owner.id) && (lost & owner.keys().units()).any())
+    if (!shards_.contains(owner.id) && (lost & owner.keys().to_bitset()).any())
       plan_.losses.missing_shards.push_back(owner.id);
   }
   plan_.losses.keys = KeySet::of(lost);
@@ -307,22 +314,22 @@ inline Result<void> RecoveredShards::assign_keys() {
     return each.second.assigned_keys.count();
   })->second.assigned_keys |= lost;
   for (const auto& [id, shard] : shards_) {
-    if (routing_.find(id)->is_abandoned)
+    if (routing_before_recovery_.find_group(id)->is_abandoned)
       plan_.losses.outdated_keys =
           plan_.losses.outdated_keys + KeySet::of(shard.assigned_keys & ~lost);
   }
   const bool has_moves =
-      map_.plan || lost.any() || std::ranges::any_of(shards_, [](const auto& each) {
+      shard_map_.plan || lost.any() || std::ranges::any_of(shards_, [](const auto& each) {
         return each.second.ownership.move != 0;
       });
   if (has_moves) {
-    map_.founding_shards = founding_shards(map_);
-    map_.routing_epoch = map_.rules_since = map_.epoch;
+    shard_map_.founding_shards = initial_shard_count(shard_map_);
+    shard_map_.routing_epoch = shard_map_.rules_since = shard_map_.epoch;
   }
   for (auto& [id, shard] : shards_) {
     if (Result<void> done = has_moves ? rewrite_ownership(id, shard, lost) : Result<void>(); !done)
       return done;
-    plan_.restarts[id] = {shard.state, shard.rows.take_changes()};
+    plan_.recovered_groups[id] = {shard.state, shard.rows.take_changes()};
   }
   return {};
 }
@@ -330,7 +337,7 @@ inline Result<void> RecoveredShards::assign_keys() {
 // Rewrites the shard's ownership, key counts and entry in the shard map to match its assigned keys.
 // Deletes the leftover rows of `lost` slots. Rows of slots assigned to another shard stay until the
 // restarted node purges them.
-inline Result<void> RecoveredShards::rewrite_ownership(GroupId id, Shard& shard,
+inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, Shard& shard,
                                                        const KeyUnits& lost) {
   const KeySet remains{KeySet::of(shard.stored_keys & shard.assigned_keys & lost).slots};
   for (PurgeScanner scanner(remains); !remains.empty() && !scanner.is_finished();) {
@@ -343,38 +350,39 @@ inline Result<void> RecoveredShards::rewrite_ownership(GroupId id, Shard& shard,
        KeySet::of(shard.stored_keys & (~shard.assigned_keys | lost)).databases)
     state.databases[database].number = state.next_database_number++;
   if ((shard.stored_keys & (shard.served_keys ^ shard.assigned_keys)).any()) {
-    if (Result<void> counted = count_keys(shard); !counted) return counted;
+    if (Result<void> counted = recount_keys(shard); !counted) return counted;
   }
   Ownership ownership;
   ownership.absent =
-      KeySet::of((shard.ownership.absent.units() | shard.served_keys) & ~shard.assigned_keys);
-  ownership.move = ownership.changed_in = ownership.rules_since = map_.epoch;
+      KeySet::of((shard.ownership.absent.to_bitset() | shard.served_keys) & ~shard.assigned_keys);
+  ownership.move = ownership.changed_in = ownership.rules_since = shard_map_.epoch;
   ownership.id_tag = id.value;
   ownership.keys.slots = KeySet::of(shard.stored_keys & ~shard.assigned_keys).slots;
   if (!ownership.keys.empty()) ownership.role = Role::kPurging;
   if (state.cluster_version >= ClusterVersion::k1_1)
     ownership.received = KeySet::of(shard.assigned_keys);
   shard.rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(ownership));
-  move_plans::set_keys(map_, id, KeySet::of(shard.assigned_keys), map_.epoch);
+  move_plans::set_shard_keys(shard_map_, id, KeySet::of(shard.assigned_keys), shard_map_.epoch);
   return {};
 }
 
-inline Result<void> RecoveredShards::count_keys(Shard& shard) {
+inline Result<void> ShardReconciler::recount_keys(Shard& shard) {
   std::map<std::uint32_t, KeyCount> counts;
   MachineState& state = shard.state;
   state.databases.for_each([&](std::uint32_t database, const DatabaseState&) { counts[database]; });
   bool ok = true;
   const auto visit = [&](std::string_view row, std::string_view record) {
-    const std::optional<ValueKeyParts> place = parse_value_key(row);
+    const std::optional<ValueRowKeyParts> place = parse_value_row_key(row);
     StoredValue value;
     ok = place && decode_value_row(record, value) == Lookup::kFound;
-    const auto database = ok ? state.databases.database_of(place->number) : std::nullopt;
-    if (!database || !shard.assigned_keys[unit_of(*database, slot_of(place->key))]) return ok;
+    const auto database =
+        ok ? state.databases.find_by_storage_number(place->database_number) : std::nullopt;
+    if (!database || !shard.assigned_keys[key_unit_of(*database, slot_of(place->key))]) return ok;
     ++counts[*database].keys;
     if (value.expires_at_ms) ++counts[*database].expiring;
     return true;
   };
-  if (shard.rows.scan(std::string(1, kValuePrefix), std::string(1, kNumberedValuePrefix + 1),
+  if (shard.rows.scan(std::string(1, kValuePrefix), std::string(1, kValueWithDatabasePrefix + 1),
                       visit) != Lookup::kFound ||
       !ok)
     return unreadable_keys_error();
@@ -383,7 +391,8 @@ inline Result<void> RecoveredShards::count_keys(Shard& shard) {
     state.key_count += count.keys;
     state.expiring_count += count.expiring;
     if (database != 0)
-      state.databases[database] = {state.databases.number(database), count.keys, count.expiring};
+      state.databases[database] = {state.databases.storage_number(database), count.keys,
+                                   count.expiring};
   }
   return {};
 }

@@ -37,7 +37,7 @@ class SplitCommand {
       part.insert(part.end(), words.begin(), words.end());
     };
     const auto step = static_cast<std::size_t>(command.keys.step);
-    if (!key_scope::is_divisible(command)) {
+    if (!key_scope::can_split_by_shard(command)) {
       const std::vector<std::string_view> keys = kv::keys_of(args);
       add(keys.empty() ? "" : keys.front(), args.subspan(1));
     } else if ((args.size() - 1) % step != 0) {  // MSET lacks a value: one shard reports it
@@ -55,7 +55,8 @@ class SplitCommand {
 
   // Returns whether the command affects all keys or all scripts, so that it is sent to every shard.
   [[nodiscard]] static bool is_broadcast_command(const Command& command) {
-    return command.reach == Reach::kDatabase || command.reach >= Reach::kCode;
+    return command.access_scope == AccessScope::kDatabase ||
+           command.access_scope >= AccessScope::kStoredScripts;
   }
   // Returns whether the reply says that a shard lacks a function library. That is no failure:
   // FUNCTION DELETE succeeds if any shard has the library.
@@ -64,50 +65,52 @@ class SplitCommand {
   }
 
   // Returns the command that each shard must execute.
-  [[nodiscard]] std::map<GroupId, Words>& parts() { return commands_by_shard_; }
-  [[nodiscard]] const std::map<GroupId, Words>& parts() const { return commands_by_shard_; }
+  [[nodiscard]] std::map<GroupId, Words>& commands_by_shard() { return commands_by_shard_; }
+  [[nodiscard]] const std::map<GroupId, Words>& commands_by_shard() const {
+    return commands_by_shard_;
+  }
 
   // Returns whether this reply from one shard makes the whole command fail.
-  [[nodiscard]] static bool is_failure(std::string_view reply) {
+  [[nodiscard]] static bool is_failure_reply(std::string_view reply) {
     return reply.starts_with('-') && !is_library_not_found(reply);
   }
 
   // Merges the shards' replies into the reply of the whole command. `replies` may be empty only for
   // a read.
-  void merge(Replies replies, resp::Writer& out) const {
+  void merge_replies(Replies replies, resp::Writer& out) const {
     for (const auto& [shard, reply] : replies) {
-      if (is_failure(reply)) return out.raw(reply);
+      if (is_failure_reply(reply)) return out.raw(reply);
     }
     if (replies.size() == 1) return out.raw(replies.begin()->second);
     switch (merge_policy_) {
-      case ReplyMerge::kAllSucceeded:
-      case ReplyMerge::kOneSucceeded: {
+      case ReplyMergePolicy::kAllSucceeded:
+      case ReplyMergePolicy::kOneSucceeded: {
         const auto found = std::ranges::find_if(
             replies, [](const auto& each) { return !each.second.starts_with('-'); });
         return out.raw((found != replies.end() ? found : replies.begin())->second);
       }
-      case ReplyMerge::kSum:
-        return out.integer(take_and_sum_numbers(replies));
-      case ReplyMerge::kConcatenate:
-        out.array(static_cast<std::size_t>(take_and_sum_numbers(replies)));
+      case ReplyMergePolicy::kSum:
+        return out.integer(take_and_sum_headers(replies));
+      case ReplyMergePolicy::kConcatenate:
+        out.array(static_cast<std::size_t>(take_and_sum_headers(replies)));
         for (const auto& [shard, elements] : replies) out.raw(elements);
         return;
-      case ReplyMerge::kByKey:
-        out.array(static_cast<std::size_t>(take_and_sum_numbers(replies)));
+      case ReplyMergePolicy::kByKey:
+        out.array(static_cast<std::size_t>(take_and_sum_headers(replies)));
         for (const GroupId shard : shard_of_key_) out.raw(take_first_reply(replies[shard]));
         return;
-      case ReplyMerge::kLogicalAnd:
+      case ReplyMergePolicy::kLogicalAnd:
         return merge_with_logical_and(replies, out);
-      case ReplyMerge::kRandom:
+      case ReplyMergePolicy::kRandom:
         return pick_random_reply(replies, out);
-      case ReplyMerge::kCursor:  // SCAN has no shard left to visit
+      case ReplyMergePolicy::kCursor:  // SCAN has no shard left to visit
         return out.raw("*2\r\n$1\r\n0\r\n*0\r\n");
     }
   }
 
   // Removes the first line of a RESP reply, and returns the number in that line: the value of an
   // integer, or the size of an array.
-  static std::int64_t take_number(std::string_view& reply) {
+  static std::int64_t take_integer_or_length(std::string_view& reply) {
     const std::int64_t number =
         resp::parse_integer(reply.substr(1, reply.find('\r') - 1)).value_or(0);
     reply.remove_prefix(reply.find('\n') + 1);
@@ -116,18 +119,18 @@ class SplitCommand {
 
  private:
   // Removes the first line of each reply, and returns the sum of the numbers in those lines.
-  static std::int64_t take_and_sum_numbers(Replies& replies) {
+  static std::int64_t take_and_sum_headers(Replies& replies) {
     std::int64_t sum = 0;
-    for (auto& [shard, reply] : replies) sum += take_number(reply);
+    for (auto& [shard, reply] : replies) sum += take_integer_or_length(reply);
     return sum;
   }
 
   // Merges the shards' arrays of 0s and 1s. An element is 1 only if it is 1 in every array.
   static void merge_with_logical_and(Replies& replies, resp::Writer& out) {
-    const std::int64_t count = take_and_sum_numbers(replies) / std::ssize(replies);
+    const std::int64_t count = take_and_sum_headers(replies) / std::ssize(replies);
     out.array(static_cast<std::size_t>(count));
     for (std::int64_t i = 0; i < count; ++i)
-      out.integer(take_and_sum_numbers(replies) == std::ssize(replies) ? 1 : 0);
+      out.integer(take_and_sum_headers(replies) == std::ssize(replies) ? 1 : 0);
   }
 
   // Merges the shards' replies to RANDOMKEY: writes one of the returned keys at random, or null if
@@ -141,7 +144,7 @@ class SplitCommand {
     out.raw(keys[system_random() % keys.size()]);
   }
 
-  ReplyMerge merge_policy_;
+  ReplyMergePolicy merge_policy_;
   std::map<GroupId, Words> commands_by_shard_;
   std::vector<GroupId> shard_of_key_;
 };

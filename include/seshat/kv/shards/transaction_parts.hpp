@@ -17,10 +17,10 @@
 namespace seshat {
 
 // Splits a transaction or command among the shards of its keys, and merges the shards' replies.
-class TransactionParts {
+class SplitTransaction {
  public:
   // One shard's share of the transaction.
-  struct Part {
+  struct ShardPart {
     std::vector<WatchedKey> watched;
     std::vector<TransactionQueue::Words> commands;
     bool writes = false;  // at least one of `commands` is a write
@@ -29,39 +29,40 @@ class TransactionParts {
 
   // Splits `operation` by shard. It must be a transaction in database 0, an MSETNX, or one command
   // that can be split by key or is sent to all shards.
-  TransactionParts(const Operation& operation, const RoutingTable& routing) {
+  SplitTransaction(const Operation& operation, const RoutingTable& routing) {
     if (operation.type == OperationType::kDelete || operation.type == OperationType::kCommand) {
       std::vector<std::string_view> args = operation.arguments;
       if (operation.type == OperationType::kDelete) args.insert(args.begin(), "del");
       needs_absent_keys_ = equals_ignoring_case(args[0], "msetnx");
       if (needs_absent_keys_) args[0] = "mset";
-      add(args, routing);
+      split_and_add_command(args, routing);
       return;
     }
     const TransactionRecord record =
-        read_transaction(operation.arguments).value_or(TransactionRecord{});
+        decode_transaction(operation.arguments).value_or(TransactionRecord{});
     for (const auto& [key, token] : record.watched)
-      parts_[routing.shard_of(0, slot_of(key))].watched.push_back({std::string(key), token});
-    for (const auto& command : record.commands) add(command.args, routing);
+      parts_by_shard_[routing.shard_of(0, slot_of(key))].watched.push_back(
+          {std::string(key), token});
+    for (const auto& command : record.commands) split_and_add_command(command.args, routing);
   }
 
-  [[nodiscard]] std::map<GroupId, Part>& parts() { return parts_; }
+  [[nodiscard]] std::map<GroupId, ShardPart>& parts_by_shard() { return parts_by_shard_; }
   // Returns whether the operation is an MSETNX, which runs only if none of its keys exists.
   [[nodiscard]] bool needs_absent_keys() const { return needs_absent_keys_; }
   // Returns whether the operation is one command for all shards, such as FLUSHALL.
   [[nodiscard]] bool is_broadcast() const { return is_broadcast_; }
   // Returns whether these replies of one shard abort the operation in all shards. An error aborts a
   // command that goes to all shards, such as FLUSHALL, but does not abort an EXEC.
-  [[nodiscard]] bool is_failure(std::string_view replies) const {
-    return is_broadcast_ && SplitCommand::is_failure(replies);
+  [[nodiscard]] bool aborts_all_shards(std::string_view replies) const {
+    return is_broadcast_ && SplitCommand::is_failure_reply(replies);
   }
 
   // Returns the outcome for the client when a shard has refused its share of the transaction,
   // because a watched key has changed, a key of MSETNX exists, or an import is running.
   [[nodiscard]] Outcome aborted_outcome(const Outcome& part_outcome) const {
-    if (std::holds_alternative<Outcome::Importing>(part_outcome.detail)) {
+    if (std::holds_alternative<Outcome::RefusedByImport>(part_outcome.detail)) {
       Outcome refusal{Outcome::Kind::kReply};
-      for (std::size_t i = 0; i < commands_.size(); ++i) refusal.reply += kImportingReply;
+      for (std::size_t i = 0; i < commands_.size(); ++i) refusal.reply += kImportInProgressReply;
       return refusal;
     }
     return {needs_absent_keys_ ? Outcome::Kind::kInteger : Outcome::Kind::kNone};
@@ -69,34 +70,34 @@ class TransactionParts {
   // Returns the merged replies of all commands. Every shard must have replied.
   [[nodiscard]] Outcome merged_outcome() const {
     std::map<GroupId, std::string_view> unread;
-    for (const auto& [shard, part] : parts_) unread[shard] = part.replies;
+    for (const auto& [shard, part] : parts_by_shard_) unread[shard] = part.replies;
     Outcome outcome{Outcome::Kind::kReply};
     resp::Writer out(outcome.reply, resp::Protocol::kResp3);
     for (const SplitCommand& command : commands_) {
       SplitCommand::Replies replies;
-      for (const auto& [shard, words] : command.parts())
+      for (const auto& [shard, words] : command.commands_by_shard())
         replies[shard] = take_first_reply(unread[shard]);
-      command.merge(std::move(replies), out);
+      command.merge_replies(std::move(replies), out);
     }
     if (needs_absent_keys_ && outcome.reply.starts_with('+')) return {Outcome::Kind::kInteger, 1};
     return outcome;
   }
 
  private:
-  // Splits one command by shard, and adds the resulting commands to `parts_`.
-  void add(Args args, const RoutingTable& routing) {
+  // Splits one command by shard, and adds the resulting commands to `parts_by_shard_`.
+  void split_and_add_command(Args args, const RoutingTable& routing) {
     const Command& command = *kv::find(args);
     is_broadcast_ = SplitCommand::is_broadcast_command(command);
     commands_.push_back(is_broadcast_ ? SplitCommand(command, args, routing.data_groups())
                                       : SplitCommand(command, args, routing));
-    for (auto& [shard, words] : commands_.back().parts()) {
-      parts_[shard].commands.push_back(std::move(words));
-      parts_[shard].writes |= command.is_write();
+    for (auto& [shard, words] : commands_.back().commands_by_shard()) {
+      parts_by_shard_[shard].commands.push_back(std::move(words));
+      parts_by_shard_[shard].writes |= command.is_write();
     }
   }
 
   // Each shard's share of the transaction's commands and watched keys.
-  std::map<GroupId, Part> parts_;
+  std::map<GroupId, ShardPart> parts_by_shard_;
   std::vector<SplitCommand> commands_;
   // Whether the command goes to every data group, instead of being split by its keys.
   bool is_broadcast_ = false;

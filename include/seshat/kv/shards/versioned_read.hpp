@@ -22,43 +22,45 @@ namespace seshat::versioned_read {
 // Computes a version number that changes whenever one of the command's keys changes. For an absent
 // key, the version includes the index of the last removal. That index is read after the key, so
 // that no earlier removal is missed.
-[[nodiscard]] inline Lookup read_version(const ReadCall& call, std::uint64_t& version) {
+[[nodiscard]] inline Lookup compute_keys_version(const ReadCall& call, std::uint64_t& version) {
   const auto add = [&](std::uint64_t number) {
     version += number;
     version = splitmix64(version);
   };
   ReadScratch scratch;
   std::optional<MachineState> state;
-  add(call.number);
+  add(call.database_number);
   for (const std::string_view key : call.args.subspan(2)) {
     StoredValue value;
-    Lookup lookup = read_value(call.map, call.number, slot_of(key), key, scratch, value);
+    Lookup lookup = read_value(call.map, call.database_number, slot_of(key), key, scratch, value);
     add(value.mod_index.value);
-    if (lookup == Lookup::kFound && may_expire(value)) lookup = check_expiry(value, call.times());
+    if (lookup == Lookup::kFound && has_expiry(value)) lookup = check_expiry(value, call.times());
     if (lookup == Lookup::kFound) continue;
     if (lookup == Lookup::kAbsent && !state)
-      lookup = read_data_state(call.map, scratch.record, state.emplace());
-    if (ReadCall::answered(lookup) == Lookup::kFound)
-      lookup = call.map.get(removal_key(call.number, scratch.map_key), scratch.record);
-    if (ReadCall::answered(lookup) != Lookup::kFound) return lookup;
+      lookup = read_machine_state(call.map, scratch.encoded_row, state.emplace());
+    if (ReadCall::to_read_result(lookup) == Lookup::kFound)
+      lookup = call.map.get(last_removal_row_key(call.database_number, scratch.row_key),
+                            scratch.encoded_row);
+    if (ReadCall::to_read_result(lookup) != Lookup::kFound) return lookup;
     add(state->removals_since.value);
-    add(lookup == Lookup::kFound ? read_big_endian(scratch.record) : 0);
+    add(lookup == Lookup::kFound ? read_big_endian(scratch.encoded_row) : 0);
   }
   version = state && state->removals_since == Index{} ? 0 : version >> 1 | 1;
   return Lookup::kFound;
 }
 
-// Executes SESHAT.VERSIONED. Replies with an array: the result of read_version() and, if the
+// Executes SESHAT.VERSIONED. Replies with an array: the result of compute_keys_version() and, if the
 // wrapped command reads each key independently (MGET), that command's reply.
-inline Lookup read(const ReadCall& call, resp::Writer& reply) {
+inline Lookup read_with_version(const ReadCall& call, resp::Writer& reply) {
   std::uint64_t version = 0;
-  if (const Lookup lookup = read_version(call, version); lookup != Lookup::kFound) return lookup;
+  if (const Lookup lookup = compute_keys_version(call, version); lookup != Lookup::kFound)
+    return lookup;
   ReadCall inner = call;
   inner.args = call.args.subspan(1);
-  inner.first_key = kNoKey;
+  inner.first_key = kNoKeyPosition;
   const Command* command = kv::find(inner.args);
   const bool has_values =
-      command != nullptr && command->reach == Reach::kEachKey && command->is_read();
+      command != nullptr && command->access_scope == AccessScope::kEachKey && command->is_read();
   const std::size_t begin = reply.size();
   reply.array(has_values ? 2 : 1);
   reply.integer(static_cast<std::int64_t>(version));
@@ -69,7 +71,7 @@ inline Lookup read(const ReadCall& call, resp::Writer& reply) {
 
 // The definition of SESHAT.VERSIONED, which wraps another command.
 inline constexpr Command kCommand{.name = "seshat.versioned",
-                                  .read = &read,
+                                  .read = &read_with_version,
                                   .arity = -3,
                                   .flags = kReadOnly | kReturnsValues,
                                   .keys = {2, -1, 1}};

@@ -36,7 +36,7 @@ namespace seshat::acl_commands {
 
 // Replies with an error. This handler is only a placeholder in the command table: ACL SETUSER and
 // DELUSER need a Raft log entry, so Executor runs them instead.
-inline void change_users(const LocalCall& call) {
+inline void reject_user_change(const LocalCall& call) {
   call.reply().error("ERR users can't be changed here");
 }
 
@@ -50,7 +50,7 @@ inline std::string prepare_user_change(Args args, const Users& users, CommandTab
                                        std::vector<std::string>& arguments) {
   const Args names = args.subspan(2);
   const bool is_set = equals_ignoring_case(args[1], "setuser");
-  if (is_set && acl::has_spaces(names[0])) {
+  if (is_set && acl::has_whitespace_or_nul(names[0])) {
     return "ERR Usernames can't contain spaces or null characters";
   }
   if (!is_set && std::ranges::find(names, acl::kDefaultUser) != names.end()) {
@@ -70,14 +70,14 @@ inline std::string prepare_user_change(Args args, const Users& users, CommandTab
   const std::optional<std::vector<std::string>> rules =
       acl::join_selectors(names.subspan(1), unmatched);
   if (!rules) {
-    return "ERR Unmatched parenthesis in acl selector starting at " + shown(names[1 + unmatched]) +
-           ".";
+    return "ERR Unmatched parenthesis in acl selector starting at " +
+           quote_for_error(names[1 + unmatched]) + ".";
   }
   const Account* account = users.find(names[0]);
   acl::User user = account == nullptr ? acl::User() : account->user;
   const std::vector<std::string_view> given(rules->begin(), rules->end());
-  if (const auto error = acl::change_user(user, given, acl_name_check(commands))) {
-    return "ERR Error in ACL SETUSER modifier '" + error->rule + "': " + std::string(error->why);
+  if (const auto error = acl::apply_user_rules(user, given, make_acl_name_check(commands))) {
+    return "ERR Error in ACL SETUSER modifier '" + error->rule + "': " + std::string(error->reason);
   }
   arguments.emplace_back(names[0]);
   for (const std::string& rule : *rules) arguments.push_back(acl::with_hashed_password(rule));
@@ -88,7 +88,7 @@ inline std::string prepare_user_change(Args args, const Users& users, CommandTab
 
 namespace detail {
 
-inline void reply_bulks(std::span<const std::string> texts, resp::Writer& reply) {
+inline void write_bulk_strings(std::span<const std::string> texts, resp::Writer& reply) {
   for (const std::string& text : texts) reply.bulk(text);
 }
 
@@ -102,9 +102,9 @@ inline void reply_selector(const acl::Selector& selector, resp::Writer& reply) {
     const char first = rule[0];
     (first == '&' ? channels : first == '+' || first == '-' ? commands : keys).push_back(rule);
   }
-  reply.field("commands", joined(commands, " "));
-  reply.field("keys", joined(keys, " "));
-  reply.field("channels", joined(channels, " "));
+  reply.field("commands", join_strings(commands, " "));
+  reply.field("keys", join_strings(keys, " "));
+  reply.field("channels", join_strings(channels, " "));
 }
 
 }  // namespace detail
@@ -118,10 +118,10 @@ inline void get_user(const LocalCall& call) {
   reply.map(6);
   reply.bulk("flags");
   reply.set(flags.size());
-  detail::reply_bulks(flags, reply);
+  detail::write_bulk_strings(flags, reply);
   reply.bulk("passwords");
-  reply.array(user.passwords.size());
-  detail::reply_bulks(user.passwords, reply);
+  reply.array(user.password_hashes.size());
+  detail::write_bulk_strings(user.password_hashes, reply);
   detail::reply_selector(user.selectors[0], reply);
   reply.bulk("selectors");
   reply.array(user.selectors.size() - 1);
@@ -132,23 +132,23 @@ inline void get_user(const LocalCall& call) {
 }
 
 // Handles ACL LIST.
-inline void list_rules(const LocalCall& call) {
+inline void list_users_with_rules(const LocalCall& call) {
   const Users& users = call.server.access.users;
   std::vector<std::string> lines;
   for (const std::string& name : users.names()) {
-    lines.push_back("user " + name + " " + acl::describe(users.find(name)->user));
+    lines.push_back("user " + name + " " + acl::format_user_rules(users.find(name)->user));
   }
   resp::Writer reply = call.reply();
   reply.array(lines.size());
-  detail::reply_bulks(lines, reply);
+  detail::write_bulk_strings(lines, reply);
 }
 
 // Implements ACL USERS.
-inline void list_names(const LocalCall& call) {
+inline void list_user_names(const LocalCall& call) {
   const std::vector<std::string> names = call.server.access.users.names();
   resp::Writer reply = call.reply();
   reply.array(names.size());
-  detail::reply_bulks(names, reply);
+  detail::write_bulk_strings(names, reply);
 }
 
 inline void who_am_i(const LocalCall& call) { call.reply().bulk(call.session.user); }
@@ -157,7 +157,7 @@ inline void who_am_i(const LocalCall& call) { call.reply().bulk(call.session.use
 
 // Handles ACL LOAD.
 inline void load(const LocalCall& call) {
-  if (const std::optional<std::string> problem = call.server.load_users()) {
+  if (const std::optional<std::string> problem = call.server.reload_acl_file()) {
     return call.reply().error(*problem);
   }
   call.reply().simple_string("OK");
@@ -232,11 +232,11 @@ inline void cat(const LocalCall& call) {
   std::vector<std::string_view> names;
   if (args.size() > 3) return call.reply_arity_error();
   if (args.size() == 2) {
-    for (const std::string_view category : kCategories) names.push_back(category.substr(1));
+    for (const std::string_view category : kAclCategories) names.push_back(category.substr(1));
   } else {
     const std::string category = "@" + to_lower(args[2]);
-    if (std::ranges::find(kCategories, category) == kCategories.end()) {
-      return reply.error("ERR Unknown category " + shown(args[2]));
+    if (std::ranges::find(kAclCategories, category) == kAclCategories.end()) {
+      return reply.error("ERR Unknown category " + quote_for_error(args[2]));
     }
     permissions_detail::for_each_command(all_commands(), [&](const Command& command) {
       if (is_in_category(command, category)) names.push_back(command.name);
@@ -253,25 +253,27 @@ inline void dry_run(const LocalCall& call) {
   const Args request = args.subspan(3);
   const Account* account = call.server.access.users.find(args[2]);
   if (account == nullptr) {
-    return reply.error("ERR User " + shown(args[2]) + " not found");
+    return reply.error("ERR User " + quote_for_error(args[2]) + " not found");
   }
   const Command* command = resolve_subcommand(find_command(all_commands(), request[0]), request);
   if (command == nullptr) {
-    return reply.error("ERR Command " + shown(request[0]) + " not found");
+    return reply.error("ERR Command " + quote_for_error(request[0]) + " not found");
   }
-  if (!arity_fits(*command, request.size())) return reply.error(wrong_arity_text(command->name));
-  const Verdict verdict =
-      account->permissions ? account->permissions->check(*command, request) : Verdict{};
+  if (!has_valid_arity(*command, request.size()))
+    return reply.error(wrong_arity_error(command->name));
+  const AclCheckResult verdict =
+      account->permissions ? account->permissions->check(*command, request) : AclCheckResult{};
   const std::string prefix = "User " + std::string(args[2]) + " has no permissions to ";
   switch (verdict.denial) {
-    case Denial::kNothing:
+    case DenialReason::kNone:
       return reply.simple_string("OK");
-    case Denial::kCommand:
+    case DenialReason::kCommand:
       return reply.bulk(prefix + "run the '" + std::string(command->name) + "' command");
-    case Denial::kKey:
-      return reply.bulk(prefix + "access the '" + std::string(request[verdict.argument]) + "' key");
-    case Denial::kChannel:
-      return reply.bulk(prefix + "access the '" + std::string(request[verdict.argument]) +
+    case DenialReason::kKey:
+      return reply.bulk(prefix + "access the '" + std::string(request[verdict.argument_index]) +
+                        "' key");
+    case DenialReason::kChannel:
+      return reply.bulk(prefix + "access the '" + std::string(request[verdict.argument_index]) +
                         "' channel");
   }
 }
@@ -279,50 +281,50 @@ inline void dry_run(const LocalCall& call) {
 // ---- What users may not do ----------------------------------------------------------------------
 
 // Returns the reason that ACL LOG shows for a denial.
-inline std::string_view reason_of(Denial denial) {
-  if (denial == Denial::kCommand) return "command";
-  return denial == Denial::kKey ? "key" : "channel";
+inline std::string_view denial_reason_name(DenialReason denial) {
+  if (denial == DenialReason::kCommand) return "command";
+  return denial == DenialReason::kKey ? "key" : "channel";
 }
 
 // Adds a denied request to ACL LOG. `context` says where the command ran, such as "lua". An empty
 // `context` is derived from the session.
-inline void log_denial(ServerControl& server, const Session& session, const Verdict& verdict,
+inline void log_denial(ServerControl& server, const Session& session, const AclCheckResult& verdict,
                        const Command& command, Args args, std::string_view context = {}) {
   const std::string_view object =
-      verdict.denial == Denial::kCommand ? command.name : args[verdict.argument];
-  connection_commands::log_denial(server, session, reason_of(verdict.denial), object, session.user,
-                                  context);
+      verdict.denial == DenialReason::kCommand ? command.name : args[verdict.argument_index];
+  connection_commands::log_denial(server, session, denial_reason_name(verdict.denial), object,
+                                  session.user, context);
 }
 
 // Adds an entry to ACL LOG if a script failed for lack of permission. The entry names the command
 // that started the script, because only the replicas that ran it know which call was denied.
 inline void log_script_denial(ServerControl& server, const Session& session, const Command& command,
                               std::string_view error) {
-  const Denial denial = script_commands::denial_from_error(error);
-  if (denial == Denial::kNothing) return;
-  connection_commands::log_denial(server, session, reason_of(denial), command.name, session.user,
-                                  "lua");
+  const DenialReason denial = script_commands::denial_from_error(error);
+  if (denial == DenialReason::kNone) return;
+  connection_commands::log_denial(server, session, denial_reason_name(denial), command.name,
+                                  session.user, "lua");
 }
 
 // Returns the NOPERM error message for a denied request. `command` is the command's name.
-inline std::string no_permission_text(const Session& session, const Verdict& verdict,
-                                      std::string_view command) {
-  if (verdict.denial == Denial::kCommand)
+inline std::string no_permission_error(const Session& session, const AclCheckResult& verdict,
+                                       std::string_view command) {
+  if (verdict.denial == DenialReason::kCommand)
     return "NOPERM User " + session.user + " has no permissions to run the '" +
            std::string(command) + "' command";
   return std::string("NOPERM No permissions to access a ") +
-         (verdict.denial == Denial::kKey ? "key" : "channel");
+         (verdict.denial == DenialReason::kKey ? "key" : "channel");
 }
 
 // ---- Tables -------------------------------------------------------------------------------------
 
 // clang-format off
 inline constexpr auto kAclCommands = std::to_array<Command>({
-    {.name = "acl|cat", .local = &cat, .arity = -2, .flags = kAnyStateFlags, .group = "server",
+    {.name = "acl|cat", .local = &cat, .arity = -2, .flags = kNoScriptLoadingStale, .group = "server",
      .since = "6.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Lists the categories of commands, or the commands of one",
      .arguments = "[categoryname]"},
-    {.name = "acl|deluser", .local = &change_users, .arity = -3,
+    {.name = "acl|deluser", .local = &reject_user_change, .arity = -3,
      .flags = kNoScript | kOperatorFlags | kNoMulti, .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of users",
      .summary = "Removes users from the cluster, and closes their connections",
@@ -331,14 +333,14 @@ inline constexpr auto kAclCommands = std::to_array<Command>({
      .group = "server", .since = "7.0.0", .complexity = "O(1)",
      .summary = "Tells whether a user may run a command, without running it",
      .arguments = "username command [arg ...]"},
-    {.name = "acl|genpass", .local = &gen_pass, .arity = -2, .flags = kAnyStateFlags, .group = "server",
+    {.name = "acl|genpass", .local = &gen_pass, .arity = -2, .flags = kNoScriptLoadingStale, .group = "server",
      .since = "6.0.0", .complexity = "O(1)", .summary = "Makes a random password",
      .arguments = "[bits=integer]"},
     {.name = "acl|getuser", .local = &get_user, .arity = 3, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of rules of the user", .summary = "Describes a user",
      .arguments = "username"},
-    {.name = "acl|list", .local = &list_rules, .arity = 2, .flags = kNoScript | kOperatorFlags,
+    {.name = "acl|list", .local = &list_users_with_rules, .arity = 2, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of users",
      .summary = "Lists the users with their rules, as in client.acl_file"},
     {.name = "acl|load", .local = &load, .arity = 2, .flags = kNoScript | kOperatorFlags,
@@ -352,15 +354,15 @@ inline constexpr auto kAclCommands = std::to_array<Command>({
     {.name = "acl|save", .local = &save, .arity = 2, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Has no effect, because every change of a user is stored at once"},
-    {.name = "acl|setuser", .local = &change_users, .arity = -3,
+    {.name = "acl|setuser", .local = &reject_user_change, .arity = -3,
      .flags = kNoScript | kOperatorFlags | kNoMulti, .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of rules",
      .summary = "Creates or changes a user of the cluster", .arguments = "username [rule ...]",
      .kind = CommandKind::kChangeUsers},
-    {.name = "acl|users", .local = &list_names, .arity = 2, .flags = kNoScript | kOperatorFlags,
+    {.name = "acl|users", .local = &list_user_names, .arity = 2, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of users",
      .summary = "Lists the names of the users"},
-    {.name = "acl|whoami", .local = &who_am_i, .arity = 2, .flags = kAnyStateFlags, .group = "server",
+    {.name = "acl|whoami", .local = &who_am_i, .arity = 2, .flags = kNoScriptLoadingStale, .group = "server",
      .since = "6.0.0", .complexity = "O(1)", .summary = "Returns the user of this connection"},
 });
 inline constexpr auto kTable = std::to_array<Command>({

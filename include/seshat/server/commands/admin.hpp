@@ -12,7 +12,7 @@
 //   TRACE GET      the latest traces, also of samples and slow requests
 //
 // Every node accepts these commands. While no password is set, changes are accepted only from
-// clients on the node's own machine: see denial().
+// clients on the node's own machine: see admin_access_error().
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_ADMIN_HPP
@@ -51,14 +51,14 @@ inline std::string_view state_name(MemberState state) {
 
 namespace detail {
 
-inline void write_optional_number(resp::Writer& reply, std::string_view name,
-                                  std::optional<std::uint64_t> value) {
+inline void write_optional_number_field(resp::Writer& reply, std::string_view name,
+                                        std::optional<std::uint64_t> value) {
   if (value) return reply.field(name, *value);
   reply.bulk(name);
   reply.null();
 }
 
-inline void write_boolean(resp::Writer& reply, std::string_view name, bool value) {
+inline void write_boolean_field(resp::Writer& reply, std::string_view name, bool value) {
   reply.bulk(name);
   reply.boolean(value);
 }
@@ -79,18 +79,18 @@ inline void members(const LocalCall& call) {
     reply.field("addr", member.info.addr);
     reply.field("client-addr", member.info.client_addr);
     reply.field("state", state_name(member.info.state));
-    reply.field("incarnation", hex_16(member.info.incarnation));
+    reply.field("incarnation", to_padded_hex(member.info.incarnation));
     reply.field("joined-at-ms", member.info.joined_at_ms);
     reply.field("max-record-version", member.info.max_record_version);
     // Despite its name, this field holds the capability bits. Clients know the name from release
     // 1.0.
     reply.field("max-operation-version", member.info.capabilities);
-    detail::write_boolean(reply, "connected", member.connected);
-    detail::write_boolean(reply, "self", member.is_self);
+    detail::write_boolean_field(reply, "connected", member.connected);
+    detail::write_boolean_field(reply, "self", member.is_self);
     reply.field("zone", member.info.zone);
     reply.field("max-cluster-version",
                 version_text(cluster_version_of_record(member.info.max_record_version)));
-    detail::write_boolean(reply, "lua", (member.info.capabilities & kCanRunScripts) != 0);
+    detail::write_boolean_field(reply, "lua", (member.info.capabilities & kCanRunScripts) != 0);
   }
 }
 
@@ -132,7 +132,7 @@ inline Index commit_index_of(const ClusterStatus& cluster, GroupId group) {
 
 // Returns the Raft role that SESHAT.STATUS shows. The role of a disconnected node is "unknown",
 // because its last report may be out of date.
-inline std::string_view role_of(const MemberStatus& member, const GroupStatus& status) {
+inline std::string_view displayed_role_name(const MemberStatus& member, const GroupStatus& status) {
   if (!member.connected) return "unknown";
   const bool is_joining = member.info.state == MemberState::kJoining;
   if (is_joining && status.role == raft::Role::kFollower) return "learner";
@@ -140,7 +140,7 @@ inline std::string_view role_of(const MemberStatus& member, const GroupStatus& s
 }
 
 // Returns the SESHAT.STATUS row for `group` on `member`. The lag is measured against `commit`.
-inline StatusRow row_of(const MemberStatus& member, GroupId group, Index commit) {
+inline StatusRow make_status_row(const MemberStatus& member, GroupId group, Index commit) {
   StatusRow row{&member, group};
   row.state = member.connected ? state_name(member.info.state) : "down";
   if (!member.status) return row;
@@ -150,20 +150,21 @@ inline StatusRow row_of(const MemberStatus& member, GroupId group, Index commit)
   if (found == groups.end()) return row;
   row.status = *found;
   row.lag = commit > found->applied_index ? commit.value - found->applied_index.value : 0;
-  row.role = role_of(member, *found);
+  row.role = displayed_role_name(member, *found);
   if (member.connected && found->restoring) row.state = "restoring";
   return row;
 }
 
 inline std::string_view group_kind_name(const RoutingTable& routing, GroupId id) {
-  const GroupInfo* group = routing.find(id);
-  if (group == nullptr || (group->has_keys() && !routing.has_one_owner())) return "shard";
+  const GroupInfo* group = routing.find_group(id);
+  if (group == nullptr || (group->has_keys() && !routing.is_unsharded_cluster())) return "shard";
   if (group->is_placed) return "spare";
   return std::array{"data", "system", "sql"}.at(static_cast<std::size_t>(group->kind));
 }
 
 // Writes one row of SESHAT.STATUS as a map: the state of one member in one Raft group.
-inline void write_row(const StatusRow& row, const RoutingTable& routing, resp::Writer& reply) {
+inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
+                             resp::Writer& reply) {
   const MemberStatus& member = *row.member;
   const std::optional<GroupStatus>& status = row.status;
   const auto status_field = [&](auto value_of) {
@@ -175,27 +176,27 @@ inline void write_row(const StatusRow& row, const RoutingTable& routing, resp::W
               member.info.client_addr.empty() ? member.info.addr : member.info.client_addr);
   reply.field("group", row.group.value);
   reply.field("role", row.role);
-  write_optional_number(reply, "term",
-                        status_field([](const GroupStatus& s) { return s.term.value; }));
-  write_optional_number(reply, "leader",
-                        status_field([](const GroupStatus& s) { return s.leader.value; }));
-  write_optional_number(reply, "commit",
-                        status_field([](const GroupStatus& s) { return s.commit_index.value; }));
-  write_optional_number(reply, "applied",
-                        status_field([](const GroupStatus& s) { return s.applied_index.value; }));
-  write_optional_number(reply, "lag", row.lag);
-  write_optional_number(
+  write_optional_number_field(reply, "term",
+                              status_field([](const GroupStatus& s) { return s.term.value; }));
+  write_optional_number_field(reply, "leader",
+                              status_field([](const GroupStatus& s) { return s.leader.value; }));
+  write_optional_number_field(
+      reply, "commit", status_field([](const GroupStatus& s) { return s.commit_index.value; }));
+  write_optional_number_field(
+      reply, "applied", status_field([](const GroupStatus& s) { return s.applied_index.value; }));
+  write_optional_number_field(reply, "lag", row.lag);
+  write_optional_number_field(
       reply, "log-entries", status_field([](const GroupStatus& s) {
         return s.last_index < s.first_index ? 0 : s.last_index.value - s.first_index.value + 1;
       }));
-  write_optional_number(reply, "log-bytes",
-                        status_field([](const GroupStatus& s) { return s.log_size_bytes; }));
-  write_optional_number(reply, "snapshot",
-                        status_field([](const GroupStatus& s) { return s.snapshot_index.value; }));
+  write_optional_number_field(reply, "log-bytes",
+                              status_field([](const GroupStatus& s) { return s.log_size_bytes; }));
+  write_optional_number_field(
+      reply, "snapshot", status_field([](const GroupStatus& s) { return s.snapshot_index.value; }));
   reply.field("state", row.state);
   reply.field("version", member.status ? member.status->version : "");
-  write_optional_number(reply, "heard-ms-ago",
-                        member.status ? std::optional(member.status_age_ms) : std::nullopt);
+  write_optional_number_field(reply, "heard-ms-ago",
+                              member.status ? std::optional(member.status_age_ms) : std::nullopt);
   reply.field("kind", group_kind_name(routing, row.group));
 }
 
@@ -217,7 +218,7 @@ inline std::vector<StatusRow> status_rows(const ClusterStatus& cluster) {
   for (const MemberStatus& member : cluster.members) {
     if (member.info.state == MemberState::kRemoved) continue;
     for (const auto& [group, commit] : commits) {
-      const StatusRow row = detail::row_of(member, group, commit);
+      const StatusRow row = detail::make_status_row(member, group, commit);
       if (!row.status || !row.status->lacks_replica || row.status->restoring) rows.push_back(row);
     }
   }
@@ -231,7 +232,7 @@ inline void status(const LocalCall& call) {
   const std::vector<StatusRow> rows = status_rows(cluster);
   resp::Writer reply = call.reply();
   reply.array(rows.size());
-  for (const StatusRow& row : rows) detail::write_row(row, call.server.routing(), reply);
+  for (const StatusRow& row : rows) detail::write_status_row(row, call.server.routing(), reply);
 }
 
 // ---- SHARDS, FORWARD ----------------------------------------------------------------------------
@@ -247,37 +248,40 @@ inline void shards(const LocalCall& call) {
   resp::Writer reply = call.reply();
   reply.array(topology.shards.size());
   for (const ClusterShard& shard : topology.shards) {
-    const ShardUsage usage = call.server.usage_of(shard.id);
+    const ShardUsage usage = call.server.shard_usage(shard.id);
     reply.map(12);
     reply.field("shard", shard.id.value);
     const bool has_slots = !shard.slots.empty();
-    detail::write_optional_number(
+    detail::write_optional_number_field(
         reply, "first-slot", has_slots ? std::optional(shard.slots.front().first) : std::nullopt);
-    detail::write_optional_number(
+    detail::write_optional_number_field(
         reply, "last-slot", has_slots ? std::optional(shard.slots.back().last) : std::nullopt);
     std::vector<std::uint32_t> databases;
-    for (std::uint32_t i = 1; i < call.session.databases; ++i) {
+    for (std::uint32_t i = 1; i < call.session.database_count; ++i) {
       if (call.server.routing().shard_of(i, 0) == shard.id) databases.push_back(i);
     }
     reply.bulk("databases");
     reply.array(databases.size());
     for (const std::uint32_t database : databases) reply.integer(database);
-    detail::write_optional_number(reply, "leader",
-                                  id_if_known(shard.is_led ? shard.leader : NodeId{}));
-    detail::write_optional_number(reply, "preferred-leader", id_if_known(shard.preferred_leader));
+    detail::write_optional_number_field(reply, "leader",
+                                        id_if_known(shard.has_leader ? shard.leader : NodeId{}));
+    detail::write_optional_number_field(reply, "preferred-leader",
+                                        id_if_known(shard.preferred_leader));
     reply.bulk("replicas");
     reply.array(shard.replicas.size());
     for (const NodeId node : shard.replicas) reply.integer(node.value);
     reply.bulk("wanted-replicas");
     reply.array(shard.wanted_replicas.size());
     for (const NodeId node : shard.wanted_replicas) reply.integer(node.value);
-    const bool is_known = shard.is_led || std::ranges::count(shard.replicas, topology.self) != 0;
+    const bool is_known =
+        shard.has_leader || std::ranges::count(shard.replicas, topology.self) != 0;
     const auto value_if_known = [&](std::uint64_t value) {
       return is_known ? std::optional(value) : std::nullopt;
     };
-    detail::write_optional_number(reply, "keys", value_if_known(usage.keys));
-    detail::write_optional_number(reply, "bytes", value_if_known(usage.size_bytes));
-    detail::write_optional_number(reply, "writes-per-sec", value_if_known(usage.writes_per_sec));
+    detail::write_optional_number_field(reply, "keys", value_if_known(usage.keys));
+    detail::write_optional_number_field(reply, "bytes", value_if_known(usage.size_bytes));
+    detail::write_optional_number_field(reply, "writes-per-sec",
+                                        value_if_known(usage.writes_per_sec));
     reply.bulk("slots");  // the first and the last slot of each range
     reply.array(2 * shard.slots.size());
     for (const auto [first, last] : shard.slots) {
@@ -304,7 +308,7 @@ inline void moves(const LocalCall& call) {
 // Handles SESHAT.FORWARD: from now on, this node forwards the client's requests to their leaders
 // instead of replying MOVED.
 inline void forward(const LocalCall& call) {
-  call.session.is_forwarded = true;
+  call.session.wants_forwarding = true;
   call.reply().simple_string("OK");
 }
 
@@ -319,7 +323,7 @@ inline std::optional<std::string> parse_node_request(Args args, AdminAction acti
   request.action = action;
   const auto id = resp::parse_integer(args[1]);
   if (!id || *id < 1) {
-    return "ERR invalid node id " + shown(args[1]) + ": must be a number from 1 to " +
+    return "ERR invalid node id " + quote_for_error(args[1]) + ": must be a number from 1 to " +
            std::to_string(std::numeric_limits<std::int64_t>::max()) +
            "; SESHAT.MEMBERS lists the members";
   }
@@ -328,7 +332,7 @@ inline std::optional<std::string> parse_node_request(Args args, AdminAction acti
   request.force = may_force && args.size() == 3 && equals_ignoring_case(args[2], "force");
   if (request.force) return std::nullopt;
   const bool forced = equals_ignoring_case(args[2], "force");
-  return "ERR syntax error at " + shown(args[forced && args.size() > 3 ? 3 : 2]) + ": " +
+  return "ERR syntax error at " + quote_for_error(args[forced && args.size() > 3 ? 3 : 2]) + ": " +
          to_upper(args[0]) + (may_force ? " node-id [FORCE]" : " node-id");
 }
 
@@ -336,16 +340,16 @@ inline std::optional<std::string> parse_node_request(Args args, AdminAction acti
 
 // Each function in this section parses the SESHAT.* command of the same name into `request`, and
 // returns an error text, or nullopt on success.
-inline std::optional<std::string> leave(Args args, AdminRequest& request) {
+inline std::optional<std::string> parse_leave(Args args, AdminRequest& request) {
   return detail::parse_node_request(args, AdminAction::kLeave, true, request);
 }
 
-inline std::optional<std::string> promote(Args args, AdminRequest& request) {
+inline std::optional<std::string> parse_promote(Args args, AdminRequest& request) {
   return detail::parse_node_request(args, AdminAction::kPromote, true, request);
 }
 
 // Parses SESHAT.TRANSFER-LEADER into `request`. Returns an error text if the arguments are invalid.
-inline std::optional<std::string> transfer_leader(Args args, AdminRequest& request) {
+inline std::optional<std::string> parse_transfer_leader(Args args, AdminRequest& request) {
   if (args.size() == 2)
     return detail::parse_node_request(args, AdminAction::kTransferLeader, false, request);
   const bool names_shard = args.size() == 4 && equals_ignoring_case(args[2], "shard");
@@ -356,7 +360,7 @@ inline std::optional<std::string> transfer_leader(Args args, AdminRequest& reque
 }
 
 // Parses the arguments of SESHAT.RESHARD into `request`. Returns an error text, or nullopt.
-inline std::optional<std::string> reshard(Args args, AdminRequest& request) {
+inline std::optional<std::string> parse_reshard(Args args, AdminRequest& request) {
   request.action = args.size() == 2 && equals_ignoring_case(args[1], "cancel")
                        ? AdminAction::kCancelMoves
                        : AdminAction::kReshard;
@@ -372,7 +376,7 @@ inline std::optional<std::string> reshard(Args args, AdminRequest& request) {
 }
 
 // Parses the arguments of SESHAT.MOVE into `request`. Returns an error text if they are invalid.
-inline std::optional<std::string> move(Args args, AdminRequest& request) {
+inline std::optional<std::string> parse_move(Args args, AdminRequest& request) {
   request.action = AdminAction::kMove;
   request.force = args.size() == 5 && equals_ignoring_case(args[4], "force");
   request.shard.value = parse_number<std::uint64_t>(args[3]).value_or(0);
@@ -382,7 +386,7 @@ inline std::optional<std::string> move(Args args, AdminRequest& request) {
     return "ERR syntax error: SESHAT.MOVE SLOTS first[-last] | DATABASE number  shard | NEW  "
            "[FORCE]";
   if (request.shard == GroupId{} && !equals_ignoring_case(args[3], "new"))
-    return "ERR invalid shard " + shown(args[3]) + ": must be its number, or new";
+    return "ERR invalid shard " + quote_for_error(args[3]) + ": must be its number, or new";
   const std::size_t dash = moves_slots ? args[2].find('-') : std::string_view::npos;
   const Slot first = parse_number<Slot>(args[2].substr(0, dash)).value_or(kSlotCount);
   const Slot last = parse_number<Slot>(args[2].substr(dash + 1)).value_or(kSlotCount);
@@ -390,19 +394,20 @@ inline std::optional<std::string> move(Args args, AdminRequest& request) {
                  : first == 0 ? KeySet{{{0, kSlotCount - 1}}}
                               : KeySet{{}, {first}};
   if (request.keys->is_valid()) return std::nullopt;
-  return moves_slots
-             ? "ERR invalid slots " + shown(args[2]) + ": must be one, or a range within 0-16383"
-             : "ERR invalid database " + shown(args[2]) + ": must be a number from 0 to 1023";
+  return moves_slots ? "ERR invalid slots " + quote_for_error(args[2]) +
+                           ": must be one, or a range within 0-16383"
+                     : "ERR invalid database " + quote_for_error(args[2]) +
+                           ": must be a number from 0 to 1023";
 }
 
 // Fills `request` for SESHAT.COMPACT. It never returns an error.
-inline std::optional<std::string> compact(Args, AdminRequest& request) {
+inline std::optional<std::string> parse_compact(Args, AdminRequest& request) {
   request.action = AdminAction::kCompact;
   return std::nullopt;
 }
 
 // Builds the admin request to take a snapshot.
-inline std::optional<std::string> snapshot(Args, AdminRequest& request) {
+inline std::optional<std::string> parse_snapshot(Args, AdminRequest& request) {
   request.action = AdminAction::kSnapshot;
   return std::nullopt;
 }
@@ -413,31 +418,32 @@ inline std::optional<std::string> snapshot(Args, AdminRequest& request) {
 // replies with the next records as one string (docs/backup.md), or with an empty string at the end.
 // END, or closing the connection, ends the backup early. After USERS, the records include the ACL
 // users. DONE tells the cluster that the client has stored a complete backup.
-enum class BackupStep : std::uint8_t { kBegin, kUsers, kRead, kDone, kEnd };
+enum class BackupSubcommand : std::uint8_t { kBegin, kUsers, kRead, kDone, kEnd };
 
 // Parses the subcommand of SESHAT.BACKUP. Returns nullopt if it is invalid.
-inline std::optional<BackupStep> backup_step(Args args) {
-  if (equals_ignoring_case(args[1], "begin")) return BackupStep::kBegin;
-  if (equals_ignoring_case(args[1], "read")) return BackupStep::kRead;
-  if (equals_ignoring_case(args[1], "users")) return BackupStep::kUsers;
-  if (equals_ignoring_case(args[1], "done")) return BackupStep::kDone;
-  if (equals_ignoring_case(args[1], "end")) return BackupStep::kEnd;
+inline std::optional<BackupSubcommand> parse_backup_subcommand(Args args) {
+  if (equals_ignoring_case(args[1], "begin")) return BackupSubcommand::kBegin;
+  if (equals_ignoring_case(args[1], "read")) return BackupSubcommand::kRead;
+  if (equals_ignoring_case(args[1], "users")) return BackupSubcommand::kUsers;
+  if (equals_ignoring_case(args[1], "done")) return BackupSubcommand::kDone;
+  if (equals_ignoring_case(args[1], "end")) return BackupSubcommand::kEnd;
   return std::nullopt;
 }
 
 // Replies with a syntax error to an unknown subcommand of SESHAT.BACKUP. Valid subcommands never
 // reach this function, because Executor runs them.
-inline void backup(const LocalCall& call) {
-  call.reply().error("ERR syntax error at " + shown(call.args[1]) +
+inline void reply_backup_syntax_error(const LocalCall& call) {
+  call.reply().error("ERR syntax error at " + quote_for_error(call.args[1]) +
                      ": SESHAT.BACKUP BEGIN | USERS | READ | DONE | END");
 }
 
 // Writes a backup's metadata as a RESP map.
-inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has_sql = false) {
+inline void write_backup_info(const backup::BackupInfo& info, resp::Writer& reply,
+                              bool has_sql = false) {
   reply.map(6 + (info.shards.empty() ? 0 : 2) + (has_sql ? 1 : 0) +
             (info.has_databases_above_15 ? 1 : 0));
-  if (info.has_databases_above_15) detail::write_boolean(reply, "high-databases", true);
-  if (has_sql) detail::write_boolean(reply, "sql", true);
+  if (info.has_databases_above_15) detail::write_boolean_field(reply, "high-databases", true);
+  if (has_sql) detail::write_boolean_field(reply, "sql", true);
   reply.field("cluster", info.cluster_id);
   reply.field("index", info.index);
   reply.field("term", info.term);
@@ -445,7 +451,7 @@ inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has
   reply.field("keys", info.key_count);
   reply.field("version", info.version);
   if (info.shards.empty()) return;
-  detail::write_boolean(reply, "keep-database-0", info.keeps_database_0);
+  detail::write_boolean_field(reply, "keep-database-0", info.is_database_0_unsharded);
   reply.bulk("shards");
   reply.array(info.shards.size());
   for (const backup::ShardPosition& position : info.shards) {
@@ -459,7 +465,8 @@ inline void reply_backup(const backup::Info& info, resp::Writer& reply, bool has
 // ---- Permissions, answers of the cluster --------------------------------------------------------
 
 // Returns an error text if this client may not use the command, or nullopt if it may.
-inline std::optional<std::string> denial(const Command& command, const Session& session) {
+inline std::optional<std::string> admin_access_error(const Command& command,
+                                                     const Session& session) {
   const bool is_admin_command =
       command.kind == CommandKind::kAdmin || command.kind == CommandKind::kSql;
   if (!is_admin_command || session.gave_password) return std::nullopt;
@@ -471,7 +478,7 @@ inline std::optional<std::string> denial(const Command& command, const Session& 
 
 // Writes the cluster's response to an admin request as a RESP reply. INPROGRESS means that the
 // change may still happen; after any other error, nothing was changed.
-inline void write_call_reply(const CallReply& reply, resp::Writer& writer) {
+inline void write_admin_reply(const CallReply& reply, resp::Writer& writer) {
   switch (reply.status) {
     case CallStatus::kAccepted:
       return writer.simple_string(reply.reason.empty() ? "OK" : reply.reason);
@@ -505,7 +512,7 @@ inline void write_trace_step(const TraceStep& step, resp::Writer& reply) {
 inline void write_trace(const RequestTrace& trace, resp::Writer& reply) {
   reply.map(7);
   reply.field("id", trace.id);
-  reply.field("at-us", trace.at_us);
+  reply.field("at-us", trace.started_at_us);
   reply.field("command", trace.command);
   reply.bulk("failed");
   reply.boolean(trace.has_failed);
@@ -559,26 +566,26 @@ inline constexpr auto kTraceCommands = std::to_array<Command>({
      .summary = "Traces the next request of this connection, and returns the id of the trace"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
-    {.name = "seshat.backup", .local = &backup, .arity = 2, .flags = kClusterAdminFlags | kNoMulti,
+    {.name = "seshat.backup", .local = &reply_backup_syntax_error, .arity = 2, .flags = kClusterAdminFlags | kNoMulti,
      .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys, for all calls together",
      .summary = "Reads all keys as they were at one moment, in several steps",
      .arguments = "(step: BEGIN | USERS | READ | DONE | END)", .kind = CommandKind::kBackup},
-    {.name = "seshat.compact", .admin = &compact, .arity = 1, .flags = kClusterAdminFlags,
+    {.name = "seshat.compact", .admin = &parse_compact, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.1.0",
      .complexity = "O(N) where N is the size of the data, in the background",
      .summary = "Frees the disk space of deleted data on this node"},
     {.name = "seshat.forward", .local = &forward, .arity = 1, .flags = kConnectionFlags | kNoScript | kFast,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Forwards the requests of this connection to their leaders, instead of MOVED"},
-    {.name = "seshat.leave", .admin = &leave, .arity = -2, .flags = kClusterAdminFlags,
+    {.name = "seshat.leave", .admin = &parse_leave, .arity = -2, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",
      .complexity = "Waits for two changes of the configuration of each group",
      .summary = "Removes a member from the cluster", .arguments = "node-id [FORCE]"},
     {.name = "seshat.members", .local = &members, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0", .complexity = "O(N) where N is the number of members",
      .summary = "Lists the members of the cluster"},
-    {.name = "seshat.move", .admin = &move, .arity = -4, .flags = kClusterAdminFlags,
+    {.name = "seshat.move", .admin = &parse_move, .arity = -4, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys that move, in the background",
      .summary = "Begins to move slots or a database to another shard",
@@ -586,11 +593,11 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "seshat.moves", .local = &moves, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Shows the progress of the last SESHAT.RESHARD or SESHAT.MOVE"},
-    {.name = "seshat.promote", .admin = &promote, .arity = -2, .flags = kClusterAdminFlags,
+    {.name = "seshat.promote", .admin = &parse_promote, .arity = -2, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",
      .complexity = "Waits for two changes of the configuration of each group",
      .summary = "Makes a learner a voter", .arguments = "node-id [FORCE]"},
-    {.name = "seshat.reshard", .admin = &reshard, .arity = -2, .flags = kClusterAdminFlags,
+    {.name = "seshat.reshard", .admin = &parse_reshard, .arity = -2, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys that move, in the background",
      .summary = "Begins to change the number of shards, or cancels all moves",
@@ -598,7 +605,7 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "seshat.shards", .local = &shards, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(N) where N is the number of shards",
      .summary = "Lists the shards with their leaders, sizes and load"},
-    {.name = "seshat.snapshot", .admin = &snapshot, .arity = 1, .flags = kClusterAdminFlags,
+    {.name = "seshat.snapshot", .admin = &parse_snapshot, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",
      .complexity = "O(N) where N is the number of keys, in the background",
      .summary = "Builds a snapshot of every group on this node"},
@@ -614,7 +621,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands about where requests spend their time",
      .subcommands = kTraceCommands},
-    {.name = "seshat.transfer-leader", .admin = &transfer_leader, .arity = -2,
+    {.name = "seshat.transfer-leader", .admin = &parse_transfer_leader, .arity = -2,
      .flags = kClusterAdminFlags, .group = "server", .since = "0.2.0",
      .complexity = "Waits for an election in each group",
      .summary = "Makes a member the leader, or that of one of many shards",

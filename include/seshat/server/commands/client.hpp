@@ -32,7 +32,7 @@ namespace detail {
 enum class ClientType : std::uint8_t { kNormal, kPubSub, kNode };
 
 // Parses the name of a client type. Returns nullopt if Redis has no such type.
-inline std::optional<ClientType> client_type(std::string_view name) {
+inline std::optional<ClientType> parse_client_type(std::string_view name) {
   constexpr std::array<std::pair<std::string_view, ClientType>, 5> kTypes = {{
       {"normal", ClientType::kNormal},
       {"pubsub", ClientType::kPubSub},
@@ -47,10 +47,10 @@ inline std::optional<ClientType> client_type(std::string_view name) {
 }
 
 inline ClientType type_of(const Session& session) {
-  return session.subscriber.has_any() ? ClientType::kPubSub : ClientType::kNormal;
+  return session.subscriber.has_subscriptions() ? ClientType::kPubSub : ClientType::kNormal;
 }
 
-inline std::string unknown_type_text(std::string_view type) {
+inline std::string unknown_client_type_error(std::string_view type) {
   return "ERR Unknown client type '" + std::string(type.substr(0, 128)) + "'";
 }
 
@@ -62,8 +62,8 @@ inline void list(const LocalCall& call) {
   std::optional<std::set<std::uint64_t>> ids;
   std::optional<detail::ClientType> type;
   if (options.size() == 2 && equals_ignoring_case(options[0], "type")) {
-    type = detail::client_type(options[1]);
-    if (!type) return call.reply().error(detail::unknown_type_text(options[1]));
+    type = detail::parse_client_type(options[1]);
+    if (!type) return call.reply().error(detail::unknown_client_type_error(options[1]));
   } else if (options.size() > 1 && equals_ignoring_case(options[0], "id")) {
     ids.emplace();
     for (const std::string_view text : options.subspan(1)) {
@@ -79,7 +79,7 @@ inline void list(const LocalCall& call) {
   call.server.for_each_session([&](const Session& session) {
     if (ids && !ids->contains(session.id)) return;
     if (type && detail::type_of(session) != *type) return;
-    lines += connection_commands::client_line(session, now_ms);
+    lines += connection_commands::client_list_line(session, now_ms);
   });
   call.reply().verbatim("txt", lines);
 }
@@ -123,8 +123,8 @@ inline std::string parse_kill_option(std::string_view option, std::string_view v
     if (*age < 1) return "ERR maxage should be greater than 0";
     filter.min_age_secs = static_cast<std::uint64_t>(*age);
   } else if (is("type")) {
-    filter.type = client_type(value);
-    if (!filter.type) return unknown_type_text(value);
+    filter.type = parse_client_type(value);
+    if (!filter.type) return unknown_client_type_error(value);
   } else if (is("addr")) {
     filter.address = value;
   } else if (is("laddr")) {
@@ -145,7 +145,7 @@ inline std::string parse_kill_option(std::string_view option, std::string_view v
 }
 
 // Disconnects the clients that match `filter`, and returns their number.
-inline std::size_t kill_matching(const LocalCall& call, const KillFilter& filter) {
+inline std::size_t kill_matching_clients(const LocalCall& call, const KillFilter& filter) {
   return call.server.kill_sessions(
       [&](const Session& session) {
         return filter.matches(session, call.session, call.server.now_ms());
@@ -162,7 +162,8 @@ inline void kill(const LocalCall& call) {
   if (options.size() == 1) {  // the old form, ip:port, may kill the caller's own connection
     filter.address = options[0];
     filter.skip_me = false;
-    if (detail::kill_matching(call, filter) == 0) return call.reply().error("ERR No such client");
+    if (detail::kill_matching_clients(call, filter) == 0)
+      return call.reply().error("ERR No such client");
     return call.reply().simple_string("OK");
   }
   if (options.size() % 2 != 0) return call.reply().error("ERR syntax error");
@@ -171,7 +172,7 @@ inline void kill(const LocalCall& call) {
         detail::parse_kill_option(options[i], options[i + 1], call.server.access.users, filter);
     if (!error.empty()) return call.reply().error(error);
   }
-  call.reply().integer(detail::kill_matching(call, filter));
+  call.reply().integer(detail::kill_matching_clients(call, filter));
 }
 
 // ---- REPLY, NO-EVICT ----------------------------------------------------------------------------
@@ -198,7 +199,7 @@ inline void capa(const LocalCall& call) { call.reply().simple_string("OK"); }
 
 // Handles CLIENT NO-EVICT and CLIENT NO-TOUCH: turns the session's flag `kFlag` on or off.
 template <bool Session::* kFlag>
-void set_flag(const LocalCall& call) {
+void set_session_flag(const LocalCall& call) {
   const bool on = equals_ignoring_case(call.args[2], "on");
   if (!on && !equals_ignoring_case(call.args[2], "off")) {
     return call.reply().error("ERR syntax error");
@@ -212,28 +213,28 @@ void set_flag(const LocalCall& call) {
 // Handles CLIENT PAUSE ms [WRITE | ALL].
 inline void pause(const LocalCall& call) {
   if (call.args.size() > 4) return call.reply_arity_error();
-  AccessControl::Pause what = AccessControl::Pause::kAll;
+  AccessControl::PauseMode what = AccessControl::PauseMode::kAll;
   if (call.args.size() == 4 && equals_ignoring_case(call.args[3], "write")) {
-    what = AccessControl::Pause::kWrites;
+    what = AccessControl::PauseMode::kWrites;
   } else if (call.args.size() == 4 && !equals_ignoring_case(call.args[3], "all")) {
     return call.reply().error("ERR CLIENT PAUSE mode must be WRITE or ALL");
   }
   const auto length_ms = resp::parse_integer(call.args[2]);
   // Limit the pause so that its end time can't overflow. The limit is longer than any node runs.
-  constexpr std::int64_t kMaxMs = std::int64_t{1} << 52;
-  if (!length_ms || *length_ms > kMaxMs) {
+  constexpr std::int64_t kMaxPauseMs = std::int64_t{1} << 52;
+  if (!length_ms || *length_ms > kMaxPauseMs) {
     return call.reply().error("ERR timeout is not an integer or out of range");
   }
   if (*length_ms < 0) return call.reply().error("ERR timeout is negative");
   const std::uint64_t now_ms = call.server.now_ms();
   call.server.access.pause(what, now_ms + static_cast<std::uint64_t>(*length_ms), now_ms);
-  call.server.pause_changed();
+  call.server.on_pause_changed();
   call.reply().simple_string("OK");
 }
 
 inline void unpause(const LocalCall& call) {
   call.server.access.unpause();
-  call.server.pause_changed();
+  call.server.on_pause_changed();
   call.reply().simple_string("OK");
 }
 
@@ -260,7 +261,7 @@ inline void id(const LocalCall& call) { call.reply().integer(call.session.id); }
 
 inline void info(const LocalCall& call) {
   call.reply().verbatim("txt",
-                        connection_commands::client_line(call.session, call.server.now_ms()));
+                        connection_commands::client_list_line(call.session, call.server.now_ms()));
 }
 
 inline void get_name(const LocalCall& call) {
@@ -269,7 +270,7 @@ inline void get_name(const LocalCall& call) {
 }
 
 inline void set_name(const LocalCall& call) {
-  if (const auto error = connection_commands::name_error("Client names", call.args[2]);
+  if (const auto error = connection_commands::client_name_error("Client names", call.args[2]);
       !error.empty()) {
     return call.reply().error(error);
   }
@@ -287,7 +288,8 @@ inline void set_info(const LocalCall& call) {
                               "'");
   }
   const std::string_view what = is_name ? "lib-name" : "lib-ver";
-  if (const auto error = connection_commands::name_error(what, call.args[3]); !error.empty()) {
+  if (const auto error = connection_commands::client_name_error(what, call.args[3]);
+      !error.empty()) {
     return call.reply().error(error);
   }
   (is_name ? call.session.lib_name : call.session.lib_version) = call.args[3];
@@ -299,7 +301,8 @@ inline void set_info(const LocalCall& call) {
 namespace detail {
 
 struct TrackingOptions {
-  std::uint64_t redirect = 0;  // id of the client that receives the invalidations; 0: no REDIRECT
+  std::uint64_t redirect_client_id =
+      0;  // id of the client that receives the invalidations; 0: no REDIRECT
   bool has_broadcast = false;
   bool has_opt_in = false;
   bool has_opt_out = false;
@@ -318,7 +321,8 @@ struct TrackingOptions {
 // Parses the client id after REDIRECT. Returns an error text, or "" on success.
 inline std::string parse_redirect(const LocalCall& call, std::string_view text,
                                   TrackingOptions& options) {
-  if (options.redirect != 0) return "ERR A client can only redirect to a single other client";
+  if (options.redirect_client_id != 0)
+    return "ERR A client can only redirect to a single other client";
   const auto id = resp::parse_integer(text);
   if (!id) return "ERR value is not an integer or out of range";
   bool is_known = false;
@@ -326,12 +330,12 @@ inline std::string parse_redirect(const LocalCall& call, std::string_view text,
     is_known = is_known || (*id > 0 && session.id == static_cast<std::uint64_t>(*id));
   });
   if (!is_known) return "ERR The client ID you want redirect to does not exist";
-  options.redirect = static_cast<std::uint64_t>(*id);
+  options.redirect_client_id = static_cast<std::uint64_t>(*id);
   return {};
 }
 
 // Parses the options of CLIENT TRACKING. Returns an error text, or "" on success.
-inline std::string parse_tracking(const LocalCall& call, TrackingOptions& options) {
+inline std::string parse_tracking_options(const LocalCall& call, TrackingOptions& options) {
   const Args args = call.args;
   for (std::size_t i = 3; i < args.size(); ++i) {
     const auto is = [&](std::string_view name) { return equals_ignoring_case(args[i], name); };
@@ -358,7 +362,8 @@ inline std::string parse_tracking(const LocalCall& call, TrackingOptions& option
 
 // Returns an error text if the options contradict each other or the client's current mode, and ""
 // otherwise.
-inline std::string_view conflict(const TrackingOptions& options, const ClientTracking& current) {
+inline std::string_view tracking_conflict_error(const TrackingOptions& options,
+                                                const ClientTracking& current) {
   using Mode = ClientTracking::Mode;
   if (!options.prefixes.empty() && !options.has_broadcast) {
     return "ERR PREFIX option requires BCAST mode to be enabled";
@@ -386,31 +391,31 @@ inline std::string_view conflict(const TrackingOptions& options, const ClientTra
 // Handles CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX p ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP].
 inline void tracking(const LocalCall& call) {
   detail::TrackingOptions options;
-  const std::string problem = detail::parse_tracking(call, options);
+  const std::string problem = detail::parse_tracking_options(call, options);
   if (!problem.empty()) return call.reply().error(problem);
   TrackedKeys& tracked = call.server.tracked_keys;
   Session& session = call.session;
   if (equals_ignoring_case(call.args[2], "off")) {
-    tracked.stop(session.id, session.tracking);
+    tracked.disable_tracking(session.id, session.tracking);
     return call.reply().simple_string("OK");
   }
   if (!equals_ignoring_case(call.args[2], "on")) return call.reply().error("ERR syntax error");
-  if (!session.may_subscribe) {
+  if (!session.can_subscribe) {
     return call.reply().error("ERR messages can't be received here; connect to the node instead");
   }
-  const std::string_view conflict = detail::conflict(options, session.tracking);
+  const std::string_view conflict = detail::tracking_conflict_error(options, session.tracking);
   if (!conflict.empty()) return call.reply().error(conflict);
   ClientTracking next;
   next.mode = options.mode();
   next.skips_own_writes = options.has_no_loop;
-  next.redirect = options.redirect;
+  next.redirect_client_id = options.redirect_client_id;
   next.prefixes = session.tracking.prefixes;
   next.memory_bytes = session.tracking.memory_bytes;
   if (options.has_broadcast) {
     const std::string overlap = add_prefixes(options.prefixes, next);
     if (!overlap.empty()) return call.reply().error(overlap);
   }
-  tracked.changed(session.id, session.tracking, next);
+  tracked.update_client_options(session.id, session.tracking, next);
   session.tracking = std::move(next);
   call.reply().simple_string("OK");
 }
@@ -436,12 +441,12 @@ inline void caching(const LocalCall& call) {
     return call.reply().error(
         "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.");
   }
-  call.session.tracking.follows_client_caching = true;
+  call.session.tracking.is_after_caching_command = true;
   call.reply().simple_string("OK");
 }
 
 inline void get_redir(const LocalCall& call) {
-  call.reply().integer(redirect_of(call.session.tracking));
+  call.reply().integer(reported_redirect_id(call.session.tracking));
 }
 
 // Handles CLIENT TRACKINGINFO.
@@ -452,7 +457,7 @@ inline void tracking_info(const LocalCall& call) {
   if (tracking.mode == Mode::kBroadcast) flags.emplace_back("bcast");
   if (tracking.mode == Mode::kOptIn) flags.emplace_back("optin");
   if (tracking.mode == Mode::kOptOut) flags.emplace_back("optout");
-  if (tracking.follows_client_caching) {
+  if (tracking.is_after_caching_command) {
     flags.emplace_back(tracking.mode == Mode::kOptIn ? "caching-yes" : "caching-no");
   }
   if (tracking.skips_own_writes) flags.emplace_back("noloop");
@@ -462,7 +467,7 @@ inline void tracking_info(const LocalCall& call) {
   reply.bulk("flags");
   reply.set(flags.size());
   for (const std::string_view flag : flags) reply.bulk(flag);
-  reply.field("redirect", redirect_of(tracking));
+  reply.field("redirect", reported_redirect_id(tracking));
   reply.bulk("prefixes");
   reply.array(tracking.prefixes.size());
   for (const std::string& prefix : tracking.prefixes) reply.bulk(prefix);
@@ -470,28 +475,28 @@ inline void tracking_info(const LocalCall& call) {
 
 // ---- Tables -------------------------------------------------------------------------------------
 
-inline constexpr std::uint32_t kClientFlags = kNoScript | kConnectionFlags;
+inline constexpr std::uint32_t kClientCommandFlags = kNoScript | kConnectionFlags;
 
 // clang-format off
 inline constexpr auto kClientCommands = std::to_array<Command>({
-    {.name = "client|caching", .local = &caching, .arity = 3, .flags = kClientFlags,
+    {.name = "client|caching", .local = &caching, .arity = 3, .flags = kClientCommandFlags,
      .group = "connection", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Says whether the client caches what its next command reads",
      .arguments = "(mode: YES | NO)"},
-    {.name = "client|capa", .local = &capa, .arity = -3, .flags = kClientFlags, .group = "connection",
+    {.name = "client|capa", .local = &capa, .arity = -3, .flags = kClientCommandFlags, .group = "connection",
      .since = "8.0.0", .complexity = "O(1)",
      .summary = "Has no effect; clients of Valkey send it", .arguments = "capability ..."},
-    {.name = "client|getname", .local = &get_name, .arity = 2, .flags = kClientFlags,
+    {.name = "client|getname", .local = &get_name, .arity = 2, .flags = kClientCommandFlags,
      .group = "connection", .since = "2.6.9", .complexity = "O(1)",
      .summary = "Gets the name of the connection"},
-    {.name = "client|getredir", .local = &get_redir, .arity = 2, .flags = kClientFlags,
+    {.name = "client|getredir", .local = &get_redir, .arity = 2, .flags = kClientCommandFlags,
      .group = "connection", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Returns which client gets the messages of CLIENT TRACKING"},
-    {.name = "client|id", .local = &id, .arity = 2, .flags = kClientFlags, .group = "connection",
+    {.name = "client|id", .local = &id, .arity = 2, .flags = kClientCommandFlags, .group = "connection",
      .since = "5.0.0", .complexity = "O(1)", .summary = "Gets the id of the connection"},
-    {.name = "client|info", .local = &info, .arity = 2, .flags = kClientFlags, .group = "connection",
+    {.name = "client|info", .local = &info, .arity = 2, .flags = kClientCommandFlags, .group = "connection",
      .since = "6.2.0", .complexity = "O(1)", .summary = "Describes the connection"},
-    {.name = "client|kill", .local = &kill, .arity = -3, .flags = kClientFlags | kAdmin,
+    {.name = "client|kill", .local = &kill, .arity = -3, .flags = kClientCommandFlags | kAdmin,
      .group = "connection", .since = "2.4.0",
      .complexity = "O(N) where N is the number of connections",
      .summary = "Closes connections of this node",
@@ -499,47 +504,47 @@ inline constexpr auto kClientCommands = std::to_array<Command>({
          "normal_master_slave_pubsub: NORMAL | MASTER@3.2.0 | SLAVE | REPLICA@5.0.0 | PUBSUB] | "
          "[USER username] | [ADDR ip:port] | [LADDR@6.2.0 ip:port] | [SKIPME skipme: YES | NO] | "
          "[MAXAGE@7.4.0 maxage]) ...)"},
-    {.name = "client|list", .local = &list, .arity = -2, .flags = kClientFlags | kAdmin,
+    {.name = "client|list", .local = &list, .arity = -2, .flags = kClientCommandFlags | kAdmin,
      .group = "connection", .since = "2.4.0",
      .complexity = "O(N) where N is the number of connections",
      .summary = "Lists the connections of this node",
      .arguments = "[TYPE@5.0.0 normal_master_replica_pubsub: NORMAL | MASTER | REPLICA | PUBSUB] "
          "[ID@6.2.0 client-id ...]"},
-    {.name = "client|no-evict", .local = &set_flag<&Session::no_evict>, .arity = 3,
-     .flags = kClientFlags | kAdmin,
+    {.name = "client|no-evict", .local = &set_session_flag<&Session::no_evict>, .arity = 3,
+     .flags = kClientCommandFlags | kAdmin,
      .group = "connection", .since = "7.0.0", .complexity = "O(1)",
      .summary = "Has no effect, except on CLIENT LIST", .arguments = "(enabled: ON | OFF)"},
-    {.name = "client|no-touch", .local = &set_flag<&Session::no_touch>, .arity = 3,
-     .flags = kClientFlags, .group = "connection", .since = "7.2.0", .complexity = "O(1)",
+    {.name = "client|no-touch", .local = &set_session_flag<&Session::no_touch>, .arity = 3,
+     .flags = kClientCommandFlags, .group = "connection", .since = "7.2.0", .complexity = "O(1)",
      .summary = "Keeps the reads of this connection from changing OBJECT IDLETIME",
      .arguments = "(enabled: ON | OFF)"},
-    {.name = "client|pause", .local = &pause, .arity = -3, .flags = kClientFlags | kAdmin,
+    {.name = "client|pause", .local = &pause, .arity = -3, .flags = kClientCommandFlags | kAdmin,
      .group = "connection", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Delays the commands of all clients, or only their writes",
      .arguments = "timeout [mode@6.2.0: WRITE | ALL]"},
-    {.name = "client|reply", .local = &reply, .arity = 3, .flags = kClientFlags, .group = "connection",
+    {.name = "client|reply", .local = &reply, .arity = 3, .flags = kClientCommandFlags, .group = "connection",
      .since = "3.2.0", .complexity = "O(1)", .summary = "Turns replies on or off, or skips one",
      .arguments = "(on_off_skip: ON | OFF | SKIP)"},
-    {.name = "client|setinfo", .local = &set_info, .arity = 4, .flags = kClientFlags,
+    {.name = "client|setinfo", .local = &set_info, .arity = 4, .flags = kClientCommandFlags,
      .group = "connection", .since = "7.2.0", .complexity = "O(1)",
      .summary = "Sets the name or version of the client library",
      .arguments = "(attr: LIB-NAME libname | LIB-VER libver)"},
-    {.name = "client|setname", .local = &set_name, .arity = 3, .flags = kClientFlags,
+    {.name = "client|setname", .local = &set_name, .arity = 3, .flags = kClientCommandFlags,
      .group = "connection", .since = "2.6.9", .complexity = "O(1)",
      .summary = "Sets the name of the connection", .arguments = "connection-name"},
     {.name = "client|tracking", .local = &tracking, .arity = -3,
-     .flags = kClientFlags | kNoMulti | kNeedsChangeReports, .group = "connection", .since = "6.0.0",
+     .flags = kClientCommandFlags | kNoMulti | kNeedsChangeReports, .group = "connection", .since = "6.0.0",
      .complexity = "O(1)", .summary = "Tells the client when keys have changed that it caches",
      .arguments = "(status: ON | OFF) [REDIRECT client-id] [(PREFIX prefix) ...] [BCAST] [OPTIN] "
          "[OPTOUT] [NOLOOP]"},
-    {.name = "client|trackinginfo", .local = &tracking_info, .arity = 2, .flags = kClientFlags,
+    {.name = "client|trackinginfo", .local = &tracking_info, .arity = 2, .flags = kClientCommandFlags,
      .group = "connection", .since = "6.2.0", .complexity = "O(1)",
      .summary = "Shows what CLIENT TRACKING has turned on"},
-    {.name = "client|unblock", .local = &unblock, .arity = -3, .flags = kClientFlags | kAdmin,
+    {.name = "client|unblock", .local = &unblock, .arity = -3, .flags = kClientCommandFlags | kAdmin,
      .group = "connection", .since = "5.0.0", .complexity = "O(1)",
      .summary = "Ends the wait of another connection for keys",
      .arguments = "client-id [timeout_error: TIMEOUT | ERROR]"},
-    {.name = "client|unpause", .local = &unpause, .arity = 2, .flags = kClientFlags | kAdmin,
+    {.name = "client|unpause", .local = &unpause, .arity = 2, .flags = kClientCommandFlags | kAdmin,
      .group = "connection", .since = "6.2.0",
      .complexity = "O(N) where N is the number of connections", .summary = "Ends a pause"},
 });

@@ -27,7 +27,7 @@ namespace seshat::connection_commands {
 // The Redis version that Seshat reports. Clients use it to decide which commands they can send.
 inline constexpr std::string_view kRedisVersion = "7.4.7";
 // The error for a failed login on a new node that has not loaded the cluster's ACL users yet.
-inline constexpr std::string_view kUsersUnknownText =
+inline constexpr std::string_view kUsersNotLoadedError =
     "LOADING this node is new and does not have the data and the users of its cluster yet; try "
     "again, or ask another node";
 
@@ -37,25 +37,26 @@ namespace detail {
 
 inline std::string client_flags(const Session& session) {
   const ClientTracking& tracking = session.tracking;
-  const std::string flags =
-      std::string(session.is_monitor ? "O" : "") + (session.subscriber.has_any() ? "P" : "") +
-      (tracking.is_on() ? "t" : "") + (tracking.is_redirect_broken ? "R" : "") +
-      (tracking.mode == ClientTracking::Mode::kBroadcast ? "B" : "") +
-      (session.is_blocked ? "b" : "") + (session.read_only ? "r" : "") +
-      (session.close_after_reply ? "c" : "") + (session.no_evict ? "e" : "") +
-      (session.no_touch ? "T" : "");
+  const std::string flags = std::string(session.is_monitor ? "O" : "") +
+                            (session.subscriber.has_subscriptions() ? "P" : "") +
+                            (tracking.is_on() ? "t" : "") +
+                            (tracking.is_redirect_broken ? "R" : "") +
+                            (tracking.mode == ClientTracking::Mode::kBroadcast ? "B" : "") +
+                            (session.is_blocked ? "b" : "") + (session.read_only ? "r" : "") +
+                            (session.close_after_reply ? "c" : "") + (session.no_evict ? "e" : "") +
+                            (session.no_touch ? "T" : "");
   return flags.empty() ? "N" : flags;
 }
 
 }  // namespace detail
 
 // Returns the session's line in CLIENT LIST. Redis fields that have no meaning here are 0.
-inline std::string client_line(const Session& session, std::uint64_t now_ms) {
+inline std::string client_list_line(const Session& session, std::uint64_t now_ms) {
   const auto seconds = [&](std::uint64_t since_ms) {
     return std::to_string((now_ms - std::min(since_ms, now_ms)) / 1000);
   };
   const auto count = [&](SubscriptionKind kind) {
-    return std::to_string(session.subscriber.count(kind));
+    return std::to_string(session.subscriber.subscription_count(kind));
   };
   return "id=" + std::to_string(session.id) + " addr=" + session.address +
          " laddr=" + session.local_address + " name=" + session.name +
@@ -64,10 +65,10 @@ inline std::string client_line(const Session& session, std::uint64_t now_ms) {
          " sub=" + count(SubscriptionKind::kChannel) +
          " psub=" + count(SubscriptionKind::kPattern) +
          " ssub=" + count(SubscriptionKind::kShardChannel) +
-         " multi=-1 watch=" + std::to_string(session.transaction.watched().size()) +
+         " multi=-1 watch=" + std::to_string(session.transaction.watched_keys().size()) +
          " qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0" +
          " events=r cmd=" + std::string(session.last_command) + " user=" + session.user +
-         " redir=" + std::to_string(redirect_of(session.tracking)) +
+         " redir=" + std::to_string(reported_redirect_id(session.tracking)) +
          " resp=" + (session.protocol == resp::Protocol::kResp3 ? "3" : "2") +
          " lib-name=" + session.lib_name + " lib-ver=" + session.lib_version + "\n";
 }
@@ -78,8 +79,8 @@ inline void log_denial(ServerControl& server, const Session& session, std::strin
                        std::string_view object, std::string_view user,
                        std::string_view context = {}) {
   const std::uint64_t now_ms = server.now_ms();
-  if (context.empty()) context = session.transaction.active() ? "multi" : "toplevel";
-  std::string client = client_line(session, now_ms);
+  if (context.empty()) context = session.transaction.is_in_multi() ? "multi" : "toplevel";
+  std::string client = client_list_line(session, now_ms);
   client.pop_back();  // remove the newline
   server.access.acl_log.add(
       {reason, context, std::string(object), std::string(user), std::move(client), now_ms});
@@ -96,7 +97,7 @@ inline void reset_to_default_user(Session& session, const AccessControl& access)
 }
 
 // Gives the client the current permissions of its user. Returns false if the user was deleted.
-inline bool renew_permissions(Session& session, const AccessControl& access) {
+inline bool refresh_permissions(Session& session, const AccessControl& access) {
   const Account* account = access.users.find(session.user);
   if (account == nullptr || account->id != session.user_id) return false;
   session.permissions = account->permissions;
@@ -109,7 +110,7 @@ inline bool renew_permissions(Session& session, const AccessControl& access) {
 inline void on_users_loaded(Session& session, const AccessControl& access) {
   if (access.users.is_from_acl_file(session.user)) return;
   const bool knows_password = session.gave_password && !access.password.empty() &&
-                              access.users.default_account().user.is_on;
+                              access.users.default_account().user.is_enabled;
   reset_to_default_user(session, access);
   session.authenticated = session.authenticated || knows_password;
   session.gave_password = knows_password;
@@ -135,9 +136,9 @@ inline void log_in_as(Session& session, const AccessControl& access, std::string
 // Returns the error for a failed login. Also records the failure in ACL LOG, unless the node has
 // not loaded the users yet.
 inline std::string_view refuse_login(const LocalCall& call, std::string_view user) {
-  if (call.server.access.users.is_waiting()) return kUsersUnknownText;
+  if (call.server.access.users.is_awaiting_cluster_users()) return kUsersNotLoadedError;
   log_denial(call.server, call.session, "auth", call.args[0], user);
-  return kWrongPassText;
+  return kWrongPasswordError;
 }
 
 }  // namespace detail
@@ -152,7 +153,7 @@ inline void auth(const LocalCall& call) {
         "sure your configuration is correct?");
   }
   const std::string_view user = call.args.size() == 3 ? call.args[1] : kDefaultUser;
-  const Account* account = access.log_in(user, call.args.back());
+  const Account* account = access.authenticate(user, call.args.back());
   if (account == nullptr) return call.reply().error(detail::refuse_login(call, user));
   detail::log_in_as(call.session, access, user, *account);
   call.reply().simple_string("OK");
@@ -164,7 +165,7 @@ inline constexpr std::size_t kMaxNameSizeBytes = 1024;
 
 // Validates a client or library name. Returns an error text, or "" if the name is valid. `what` is
 // the subject of the error text. As in Redis, names must be printable and have no spaces.
-inline std::string name_error(std::string_view what, std::string_view name) {
+inline std::string client_name_error(std::string_view what, std::string_view name) {
   const auto is_printable = [](char c) { return c >= '!' && c <= '~'; };
   if (!std::all_of(name.begin(), name.end(), is_printable)) {
     return "ERR " + std::string(what) + " cannot contain spaces, newlines or special characters.";
@@ -194,10 +195,11 @@ inline std::string parse_hello(const LocalCall& call, HelloOptions& options) {
   for (std::size_t i = 2; i < args.size(); ++i) {
     if (equals_ignoring_case(args[i], "setname") && i + 1 < args.size()) {
       options.name = args[++i];
-      if (auto error = name_error("Client names", *options.name); !error.empty()) return error;
+      if (auto error = client_name_error("Client names", *options.name); !error.empty())
+        return error;
     } else if (equals_ignoring_case(args[i], "auth") && i + 2 < args.size()) {
       options.user = args[i + 1];
-      options.account = call.server.access.log_in(options.user, args[i + 2]);
+      options.account = call.server.access.authenticate(options.user, args[i + 2]);
       if (options.account == nullptr) return std::string(refuse_login(call, options.user));
       i += 2;
     } else {
@@ -246,14 +248,14 @@ inline void hello(const LocalCall& call) {
 // Returns the database that `SELECT text` would choose, or nullopt if the command would fail.
 inline std::optional<std::uint32_t> selectable_database(const Session& session,
                                                         std::string_view text) {
-  const auto database = arguments::parse_database(text);
-  if (!database || *database < 0 || *database >= session.databases) return std::nullopt;
+  const auto database = arguments::parse_database_index(text);
+  if (!database || *database < 0 || *database >= session.database_count) return std::nullopt;
   return static_cast<std::uint32_t>(*database);
 }
 
 inline void select(const LocalCall& call) {
-  if (!arguments::parse_database(call.args[1])) {
-    return call.reply().error(arguments::database_error(call.args[1]));
+  if (!arguments::parse_database_index(call.args[1])) {
+    return call.reply().error(arguments::database_index_error(call.args[1]));
   }
   const auto database = selectable_database(call.session, call.args[1]);
   if (!database) return call.reply().error("ERR DB index is out of range");
@@ -262,7 +264,7 @@ inline void select(const LocalCall& call) {
 }
 
 inline void ping(const LocalCall& call) {
-  if (call.args.size() > 2) return call.reply().error(wrong_arity_text(call.command.name));
+  if (call.args.size() > 2) return call.reply().error(wrong_arity_error(call.command.name));
   if (call.session.is_resp2_subscriber()) {  // the reply must look like a Pub/Sub message
     resp::Writer reply = call.reply();
     reply.array(2);
@@ -277,7 +279,7 @@ inline void echo(const LocalCall& call) { call.reply().bulk(call.args[1]); }
 
 inline void quit(const LocalCall& call) {
   call.server.subscriptions.remove_all(call.session.id, call.session.subscriber);
-  call.server.tracked_keys.stop(call.session.id, call.session.tracking);
+  call.server.tracked_keys.disable_tracking(call.session.id, call.session.tracking);
   call.session.close_after_reply = true;
   call.reply().simple_string("OK");
 }
@@ -289,11 +291,11 @@ inline void reset(const LocalCall& call) {
   reset_to_default_user(call.session, call.server.access);
   call.session.gave_password = call.session.no_evict = call.session.replies_off = false;
   call.session.is_monitor = call.session.no_touch = false;
-  call.session.read_only = call.session.follows_moved = call.session.is_forwarded = false;
+  call.session.read_only = call.session.is_cluster_aware = call.session.wants_forwarding = false;
   call.session.database = 0;
-  call.session.transaction.end();
+  call.session.transaction.end_transaction();
   call.server.subscriptions.remove_all(call.session.id, call.session.subscriber);
-  call.server.tracked_keys.stop(call.session.id, call.session.tracking);
+  call.server.tracked_keys.disable_tracking(call.session.id, call.session.tracking);
   call.reply().simple_string("RESET");
 }
 
@@ -315,10 +317,10 @@ inline void asking(const LocalCall& call) { call.reply().simple_string("OK"); }
 // ---- MULTI --------------------------------------------------------------------------------------
 
 inline void multi(const LocalCall& call) {
-  if (call.session.transaction.active()) {
+  if (call.session.transaction.is_in_multi()) {
     return call.reply().error("ERR MULTI calls can not be nested");
   }
-  call.session.transaction.begin();
+  call.session.transaction.begin_multi();
   call.reply().simple_string("OK");
 }
 
@@ -326,9 +328,9 @@ inline void multi(const LocalCall& call) {
 // aborted. server/requests/transaction.hpp runs transactions with keys.
 inline void exec(const LocalCall& call) {
   const TransactionQueue& transaction = call.session.transaction;
-  if (!transaction.active()) return call.reply().error("ERR EXEC without MULTI");
-  const bool broken = transaction.broken();
-  call.session.transaction.end();
+  if (!transaction.is_in_multi()) return call.reply().error("ERR EXEC without MULTI");
+  const bool broken = transaction.must_abort();
+  call.session.transaction.end_transaction();
   if (broken) {
     return call.reply().error("EXECABORT Transaction discarded because of previous errors.");
   }
@@ -336,8 +338,9 @@ inline void exec(const LocalCall& call) {
 }
 
 inline void discard(const LocalCall& call) {
-  if (!call.session.transaction.active()) return call.reply().error("ERR DISCARD without MULTI");
-  call.session.transaction.end();
+  if (!call.session.transaction.is_in_multi())
+    return call.reply().error("ERR DISCARD without MULTI");
+  call.session.transaction.end_transaction();
   call.reply().simple_string("OK");
 }
 
@@ -348,7 +351,7 @@ inline void unwatch(const LocalCall& call) {
 
 // ---- Table --------------------------------------------------------------------------------------
 
-inline constexpr std::uint32_t kNoAuthFlags =
+inline constexpr std::uint32_t kNoAuthCommandFlags =
     kNoScript | kConnectionFlags | kFast | kNoAuth | kAllowBusy;
 
 // clang-format off
@@ -356,32 +359,32 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "asking", .local = &asking, .arity = 1, .flags = kFast | kConnectionCategory,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Announces that the next command follows an ASK"},
-    {.name = "auth", .local = &auth, .arity = -2, .flags = kNoAuthFlags, .group = "connection",
+    {.name = "auth", .local = &auth, .arity = -2, .flags = kNoAuthCommandFlags, .group = "connection",
      .since = "1.0.0", .complexity = "O(1)", .summary = "Authenticates the connection",
      .arguments = "[username@6.0.0] password"},
     {.name = "discard", .local = &discard, .arity = 1,
-     .flags = kAnyStateFlags | kFast | kAllowBusy | kNotQueuedInMulti | kClearsWatches,
+     .flags = kNoScriptLoadingStale | kFast | kAllowBusy | kNotQueuedInMulti | kClearsWatches,
      .group = "transactions", .since = "2.0.0", .complexity = "O(1)",
      .summary = "Discards the queued commands"},
     {.name = "echo", .local = &echo, .arity = 2, .flags = kConnectionFlags | kFast, .group = "connection",
      .since = "1.0.0", .complexity = "O(1)", .summary = "Returns its argument",
      .arguments = "message"},
-    {.name = "exec", .local = &exec, .arity = 1, .flags = kAnyStateFlags | kSkipSlowlog | kNotQueuedInMulti,
+    {.name = "exec", .local = &exec, .arity = 1, .flags = kNoScriptLoadingStale | kSkipSlowlog | kNotQueuedInMulti,
      .group = "transactions", .since = "1.2.0", .complexity = "O(1)",
      .summary = "Executes the queued commands, all of them or none", .kind = CommandKind::kExec},
-    {.name = "hello", .local = &hello, .arity = -1, .flags = kNoAuthFlags, .group = "connection",
+    {.name = "hello", .local = &hello, .arity = -1, .flags = kNoAuthCommandFlags, .group = "connection",
      .since = "6.0.0", .complexity = "O(1)",
      .summary = "Chooses the protocol version, and authenticates",
      .arguments = "[arguments: protover [AUTH username_password: username password] [SETNAME "
          "clientname]]"},
     {.name = "multi", .local = &multi, .arity = 1,
-     .flags = kAnyStateFlags | kFast | kAllowBusy | kNotQueuedInMulti, .group = "transactions",
+     .flags = kNoScriptLoadingStale | kFast | kAllowBusy | kNotQueuedInMulti, .group = "transactions",
      .since = "1.2.0", .complexity = "O(1)",
      .summary = "Begins a transaction: EXEC runs the commands that follow"},
     {.name = "ping", .local = &ping, .arity = -1, .flags = kFast | kConnectionCategory | kAllowedWhileSubscribed,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns PONG, or its argument", .arguments = "[message]"},
-    {.name = "quit", .local = &quit, .arity = -1, .flags = kNoAuthFlags | kNotQueuedInMulti | kAllowedWhileSubscribed,
+    {.name = "quit", .local = &quit, .arity = -1, .flags = kNoAuthCommandFlags | kNotQueuedInMulti | kAllowedWhileSubscribed,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Closes the connection"},
     {.name = "readonly", .local = &read_only, .arity = 1, .flags = kConnectionFlags | kFast,
@@ -390,13 +393,13 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "readwrite", .local = &read_write, .arity = 1, .flags = kConnectionFlags | kFast,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)", .summary = "Ends READONLY"},
     {.name = "reset", .local = &reset, .arity = 1,
-     .flags = kNoAuthFlags | kNotQueuedInMulti | kClearsWatches | kAllowedWhileSubscribed, .group = "connection",
+     .flags = kNoAuthCommandFlags | kNotQueuedInMulti | kClearsWatches | kAllowedWhileSubscribed, .group = "connection",
      .since = "6.2.0", .complexity = "O(1)", .summary = "Resets the state of the connection"},
     {.name = "select", .local = &select, .arity = 2, .flags = kConnectionFlags | kFast | kSelectsDatabase,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Chooses the database for the commands that follow", .arguments = "index"},
     {.name = "unwatch", .local = &unwatch, .arity = 1,
-     .flags = kAnyStateFlags | kFast | kAllowBusy | kClearsWatches, .group = "transactions",
+     .flags = kNoScriptLoadingStale | kFast | kAllowBusy | kClearsWatches, .group = "transactions",
      .since = "2.2.0", .complexity = "O(1)", .summary = "Stops watching all keys"},
 });
 // clang-format on

@@ -26,7 +26,7 @@ namespace detail {
 
 // Writes the "arguments" array of COMMAND DOCS. key_spec_index is always 0, because COMMAND shows
 // only one key specification.
-inline void document_arguments(const std::vector<Argument>& arguments, resp::Writer& reply) {
+inline void write_argument_docs(const std::vector<Argument>& arguments, resp::Writer& reply) {
   reply.array(arguments.size());
   for (const Argument& argument : arguments) {
     const bool is_key = argument.type == "key";
@@ -51,14 +51,14 @@ inline void document_arguments(const std::vector<Argument>& arguments, resp::Wri
     }
     if (argument.arguments.empty()) continue;
     reply.bulk("arguments");
-    document_arguments(argument.arguments, reply);
+    write_argument_docs(argument.arguments, reply);
   }
 }
 
 }  // namespace detail
 
 // Writes one entry of the COMMAND DOCS map: the command's name and its documentation.
-inline void document(const Command& command, resp::Writer& reply) {
+inline void write_command_docs(const Command& command, resp::Writer& reply) {
   const std::vector<Argument> arguments = parse_syntax(command.arguments);
   reply.bulk(command.name);
   reply.map(4 + (arguments.empty() ? 0U : 1U) + (command.subcommands.empty() ? 0U : 1U));
@@ -68,17 +68,17 @@ inline void document(const Command& command, resp::Writer& reply) {
   reply.field("complexity", command.complexity);
   if (!arguments.empty()) {
     reply.bulk("arguments");
-    detail::document_arguments(arguments, reply);
+    detail::write_argument_docs(arguments, reply);
   }
   if (!command.subcommands.empty()) {
     reply.bulk("subcommands");
     reply.map(command.subcommands.size());
-    for (const Command& subcommand : command.subcommands) document(subcommand, reply);
+    for (const Command& subcommand : command.subcommands) write_command_docs(subcommand, reply);
   }
 }
 
 // Writes the reply to HELP, which every command with subcommands supports.
-inline void help(const Command& container, resp::Writer& reply) {
+inline void write_help(const Command& container, resp::Writer& reply) {
   reply.array(3 + 2 * container.subcommands.size());
   reply.simple_string(to_upper(container.name) +
                       " <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
@@ -94,7 +94,7 @@ inline void help(const Command& container, resp::Writer& reply) {
 namespace detail {
 
 // Truncates `text` as Redis does in errors: after `max_bytes` bytes, or at the first NUL.
-inline std::string truncated(std::string_view text, std::size_t max_bytes) {
+inline std::string truncate_for_error(std::string_view text, std::size_t max_bytes) {
   text = text.substr(0, max_bytes);
   return std::string(text.substr(0, text.find('\0')));
 }
@@ -103,16 +103,16 @@ inline std::string truncated(std::string_view text, std::size_t max_bytes) {
 
 // Returns the "unknown command" error. Like processCommand() of Redis 7.4, it quotes the first 128
 // bytes of the arguments.
-inline std::string unknown_command_text(Args args) {
+inline std::string unknown_command_error(Args args) {
   std::string quoted_args;
   for (std::size_t i = 1; i < args.size() && quoted_args.size() < 128; ++i) {
-    quoted_args += "'" + detail::truncated(args[i], 128 - quoted_args.size()) + "' ";
+    quoted_args += "'" + detail::truncate_for_error(args[i], 128 - quoted_args.size()) + "' ";
   }
-  return "ERR unknown command '" + detail::truncated(args[0], 128) +
+  return "ERR unknown command '" + detail::truncate_for_error(args[0], 128) +
          "', with args beginning with: " + quoted_args;
 }
 
-inline std::string unknown_subcommand_text(Args args) {
+inline std::string unknown_subcommand_error(Args args) {
   return "ERR unknown subcommand '" + std::string(args[1].substr(0, 128)) + "'. Try " +
          to_upper(args[0]) + " HELP.";
 }
@@ -134,18 +134,18 @@ inline void docs(const LocalCall& call) {
     if (names.empty()) found.push_back(&command);
   }
   for (const std::string_view name : names) {
-    const Command* command = find_full_name(all_commands(), name);
+    const Command* command = find_by_full_name(all_commands(), name);
     if (command != nullptr) found.push_back(command);
   }
   resp::Writer reply = call.reply();
   reply.map(found.size());
-  for (const Command* command : found) document(*command, reply);
+  for (const Command* command : found) write_command_docs(*command, reply);
 }
 
 // ---- Tables -------------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kCommandCommands = std::to_array<Command>({
+inline constexpr auto kCommandSubcommands = std::to_array<Command>({
     {.name = "command|count", .local = &as_local_command<command_info::count>,
      .arity = 2, .flags = kConnectionFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(1)", .summary = "Counts the commands"},
@@ -172,10 +172,10 @@ inline constexpr auto kCommandCommands = std::to_array<Command>({
      .arguments = "[FILTERBY filterby: MODULE module-name | ACLCAT category | PATTERN pattern]"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
-    {.name = "command", .local = &as_local_command<command_info::all>,
+    {.name = "command", .local = &as_local_command<command_info::describe_all_commands>,
      .arity = -1, .flags = kConnectionFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of commands",
-     .summary = "Describes all commands", .subcommands = kCommandCommands},
+     .summary = "Describes all commands", .subcommands = kCommandSubcommands},
 });
 // clang-format on
 

@@ -38,7 +38,7 @@ namespace detail {
 
 // Returns whether the arguments of INFO select `section`. No argument, or "default", selects every
 // section except commandstats and latencystats. "all" and "everything" select those two as well.
-inline bool section_is_wanted(Args wanted, std::string_view section) {
+inline bool is_section_requested(Args wanted, std::string_view section) {
   const bool by_default = section != "commandstats" && section != "latencystats";
   if (wanted.empty()) return by_default;
   return std::any_of(wanted.begin(), wanted.end(), [&](std::string_view name) {
@@ -49,79 +49,84 @@ inline bool section_is_wanted(Args wanted, std::string_view section) {
 }
 
 // Appends the INFO lines that identify the server: its versions, and standalone or cluster mode.
-inline void append_identity(const LocalCall& call, std::string_view section, std::string& out) {
+inline void append_version_and_mode(const LocalCall& call, std::string_view section,
+                                    std::string& out) {
   const bool is_standalone = call.server.acts_as_standalone(call.session);
   if (section == "server") {
-    node_info::line(out, "redis_version", connection_commands::kRedisVersion);
-    node_info::line(out, "seshat_version", kVersion);
-    node_info::line(out, "redis_mode", is_standalone ? "standalone" : "cluster");
+    node_info::append_field(out, "redis_version", connection_commands::kRedisVersion);
+    node_info::append_field(out, "seshat_version", kVersion);
+    node_info::append_field(out, "redis_mode", is_standalone ? "standalone" : "cluster");
   } else if (section == "cluster") {
-    node_info::line(out, "cluster_enabled", is_standalone ? "0" : "1");
+    node_info::append_field(out, "cluster_enabled", is_standalone ? "0" : "1");
   }
 }
 
 }  // namespace detail
 
 // Appends the lines of INFO server that describe the process and its operating system.
-inline void append_server(std::string_view run_id, std::uint16_t port, bool has_io_threads,
-                          std::uint64_t uptime_secs, std::string& out) {
-  using node_info::line;
-  process_info::append_os(out);
-  line(out, "arch_bits", sizeof(void*) * 8);
-  line(out, "multiplexing_api", "asio");
-  line(out, "io_threads_active", std::uint64_t{has_io_threads ? 1U : 0U});
-  line(out, "process_id", static_cast<std::uint64_t>(getpid()));
-  line(out, "run_id", run_id);
-  line(out, "tcp_port", port);
-  line(out, "server_time_usec", wall_clock_us());
-  line(out, "uptime_in_seconds", uptime_secs);
-  line(out, "uptime_in_days", uptime_secs / 86'400);
+inline void append_server_section(std::string_view run_id, std::uint16_t port, bool has_io_threads,
+                                  std::uint64_t uptime_secs, std::string& out) {
+  using node_info::append_field;
+  process_info::append_os_line(out);
+  append_field(out, "arch_bits", sizeof(void*) * 8);
+  append_field(out, "multiplexing_api", "asio");
+  append_field(out, "io_threads_active", std::uint64_t{has_io_threads ? 1U : 0U});
+  append_field(out, "process_id", static_cast<std::uint64_t>(getpid()));
+  append_field(out, "run_id", run_id);
+  append_field(out, "tcp_port", port);
+  append_field(out, "server_time_usec", wall_clock_us());
+  append_field(out, "uptime_in_seconds", uptime_secs);
+  append_field(out, "uptime_in_days", uptime_secs / 86'400);
 }
 
 // Appends the section "stats" of INFO.
-inline void append_stats(const ServerControl& server, std::uint64_t keys_expired,
-                         std::string& out) {
-  using node_info::line;
+inline void append_stats_section(const ServerControl& server, std::uint64_t keys_expired,
+                                 std::string& out) {
+  using node_info::append_field;
   const ServerStats& stats = server.stats;
   const AclLog& denials = server.access.acl_log;
   const std::uint64_t now_ms = server.now_ms();
-  line(out, "total_connections_received", stats.connections_received);
-  line(out, "rejected_connections", stats.connections_rejected);
-  line(out, "tls_handshakes_failed", stats.tls_handshakes_failed);
-  line(out, "total_commands_processed", stats.commands_processed);
-  line(out, "total_net_input_bytes", stats.bytes_read);
-  line(out, "total_net_output_bytes", stats.bytes_written);
-  line(out, "total_reads_processed", stats.reads);
-  line(out, "total_writes_processed", stats.writes);
-  line(out, "io_threaded_reads_processed", stats.threaded_reads);
-  line(out, "io_threaded_writes_processed", stats.threaded_writes);
-  line(out, "total_error_replies", stats.errors());
-  line(out, "acl_access_denied_auth", denials.count("auth"));
-  line(out, "acl_access_denied_cmd", denials.count("command"));
-  line(out, "acl_access_denied_key", denials.count("key"));
-  line(out, "acl_access_denied_channel", denials.count("channel"));
-  line(out, "keyspace_hits", stats.keyspace_hits);
-  line(out, "keyspace_misses", stats.keyspace_misses);
-  line(out, "cross_slot_commands", stats.cross_slot_commands);
-  line(out, "cross_database_commands", stats.cross_database_commands);
+  append_field(out, "total_connections_received", stats.connections_received);
+  append_field(out, "rejected_connections", stats.connections_rejected);
+  append_field(out, "tls_handshakes_failed", stats.tls_handshakes_failed);
+  append_field(out, "total_commands_processed", stats.commands_processed);
+  append_field(out, "total_net_input_bytes", stats.bytes_read);
+  append_field(out, "total_net_output_bytes", stats.bytes_written);
+  append_field(out, "total_reads_processed", stats.socket_reads);
+  append_field(out, "total_writes_processed", stats.socket_writes);
+  append_field(out, "io_threaded_reads_processed", stats.threaded_reads);
+  append_field(out, "io_threaded_writes_processed", stats.threaded_writes);
+  append_field(out, "total_error_replies", stats.error_count());
+  append_field(out, "acl_access_denied_auth", denials.denial_count("auth"));
+  append_field(out, "acl_access_denied_cmd", denials.denial_count("command"));
+  append_field(out, "acl_access_denied_key", denials.denial_count("key"));
+  append_field(out, "acl_access_denied_channel", denials.denial_count("channel"));
+  append_field(out, "keyspace_hits", stats.keyspace_hits);
+  append_field(out, "keyspace_misses", stats.keyspace_misses);
+  append_field(out, "cross_slot_commands", stats.cross_slot_commands);
+  append_field(out, "cross_database_commands", stats.cross_database_commands);
   const Subscriptions& subscriptions = server.subscriptions;
-  line(out, "pubsub_channels", subscriptions.count(SubscriptionKind::kChannel));
-  line(out, "pubsub_patterns", subscriptions.count(SubscriptionKind::kPattern));
-  line(out, "pubsubshard_channels", subscriptions.count(SubscriptionKind::kShardChannel));
-  line(out, "tracking_total_keys", server.tracked_keys.key_count());
-  line(out, "tracking_total_items", server.tracked_keys.item_count());
-  line(out, "tracking_total_prefixes", server.tracked_keys.prefix_count());
-  line(out, "expired_keys", keys_expired);
-  line(out, "evicted_keys", std::uint64_t{0});
-  line(out, "evicted_clients", stats.clients_evicted);
-  line(out, "client_output_buffer_limit_disconnections", stats.clients_over_output_limit);
-  line(out, "instantaneous_ops_per_sec",
-       stats.command_rate.per_sec(now_ms, stats.commands_processed));
-  line(out, "instantaneous_input_kbps",
-       process_info::format_kilobytes(stats.input_rate.per_sec(now_ms, stats.bytes_read)));
-  line(out, "instantaneous_output_kbps",
-       process_info::format_kilobytes(stats.output_rate.per_sec(now_ms, stats.bytes_written)));
-  line(out, "eventloop_max_duration_us", stats.longest_iteration_us);
+  append_field(out, "pubsub_channels",
+               subscriptions.subscribed_name_count(SubscriptionKind::kChannel));
+  append_field(out, "pubsub_patterns",
+               subscriptions.subscribed_name_count(SubscriptionKind::kPattern));
+  append_field(out, "pubsubshard_channels",
+               subscriptions.subscribed_name_count(SubscriptionKind::kShardChannel));
+  append_field(out, "tracking_total_keys", server.tracked_keys.key_count());
+  append_field(out, "tracking_total_items", server.tracked_keys.key_client_pair_count());
+  append_field(out, "tracking_total_prefixes", server.tracked_keys.prefix_count());
+  append_field(out, "expired_keys", keys_expired);
+  append_field(out, "evicted_keys", std::uint64_t{0});
+  append_field(out, "evicted_clients", stats.clients_evicted);
+  append_field(out, "client_output_buffer_limit_disconnections", stats.clients_over_output_limit);
+  append_field(out, "instantaneous_ops_per_sec",
+               stats.command_rate.per_sec(now_ms, stats.commands_processed));
+  append_field(out, "instantaneous_input_kbps",
+               process_info::format_kilobytes(stats.input_rate.per_sec(now_ms, stats.bytes_read)));
+  append_field(
+      out, "instantaneous_output_kbps",
+      process_info::format_kilobytes(stats.output_rate.per_sec(now_ms, stats.bytes_written)));
+  append_field(out, "eventloop_max_duration_us", stats.longest_iteration_us);
 }
 
 // Handles INFO [section ...].
@@ -129,12 +134,12 @@ inline void info(const LocalCall& call) {
   const Args wanted = call.args.subspan(1);
   std::string text;
   for (const std::string_view section : kInfoSections) {
-    if (!detail::section_is_wanted(wanted, section)) continue;
+    if (!detail::is_section_requested(wanted, section)) continue;
     if (!text.empty()) text += "\r\n";
     std::string title = section == "cpu" ? "CPU" : std::string(section);
     title[0] = to_upper(title.substr(0, 1))[0];
     text += "# " + title + "\r\n";
-    detail::append_identity(call, section, text);
+    detail::append_version_and_mode(call, section, text);
     call.server.append_info(section, text);
   }
   call.reply().verbatim("txt", text);
@@ -151,11 +156,12 @@ inline void cluster_info(const LocalCall& call) {
   std::size_t slots_without_leader = 0;
   for (const ClusterShard& shard : topology.shards) {
     for (const SlotRange& range : shard.slots) {
-      (shard.is_led ? slots_with_leader : slots_without_leader) += range.last - range.first + 1U;
+      (shard.has_leader ? slots_with_leader : slots_without_leader) +=
+          range.last - range.first + 1U;
     }
   }
   const std::string assigned = std::to_string(slots_with_leader + slots_without_leader);
-  const std::string size = std::to_string(for_cluster_clients(topology).shards.size());
+  const std::string size = std::to_string(redis_cluster_view(topology).shards.size());
   call.reply().verbatim(
       "txt", "cluster_state:" + std::string(topology.ok ? "ok" : "fail") +
                  "\r\ncluster_slots_assigned:" + assigned + "\r\ncluster_slots_ok:" +
@@ -203,7 +209,7 @@ inline void cluster_my_id(const LocalCall& call) {
 namespace detail {
 
 // Returns the first shard that lists `node` as a replica, or null if there is none.
-inline const ClusterShard* shard_of(const Topology& topology, NodeId node) {
+inline const ClusterShard* first_shard_on_node(const Topology& topology, NodeId node) {
   for (const ClusterShard& shard : topology.shards) {
     if (std::find(shard.replicas.begin(), shard.replicas.end(), node) != shard.replicas.end()) {
       return &shard;
@@ -213,7 +219,7 @@ inline const ClusterShard* shard_of(const Topology& topology, NodeId node) {
 }
 
 // Returns the slot ranges of all shards that `node` leads, or "" if it leads none.
-inline std::string slots_text(const Topology& topology, NodeId node) {
+inline std::string format_slots_led_by(const Topology& topology, NodeId node) {
   std::string text;
   for (const ClusterShard& shard : topology.shards) {
     if (shard.leader != node) continue;
@@ -227,16 +233,16 @@ inline std::string slots_text(const Topology& topology, NodeId node) {
 
 // Returns the node's line in CLUSTER NODES: id, ip:port@peer port, flags, master, ping, pong,
 // epoch, link state, slots.
-inline std::string node_line(const Topology& topology, const ClusterNode& node,
-                             const Session& session) {
-  const ClusterShard* shard = shard_of(topology, node.id);
-  const std::string slots = slots_text(topology, node.id);
+inline std::string cluster_nodes_line(const Topology& topology, const ClusterNode& node,
+                                      const Session& session) {
+  const ClusterShard* shard = first_shard_on_node(topology, node.id);
+  const std::string slots = format_slots_led_by(topology, node.id);
   const bool is_master =
       !slots.empty() || std::ranges::any_of(topology.shards, &ClusterShard::is_placed);
   const bool self = node.id == topology.self;
   const bool up = self || node.connected;
   std::string line = cluster_node_name(node.id) + " " + node.host + ":" +
-                     std::to_string(node.port_for(session.by_tls)) + "@" +
+                     std::to_string(node.client_port(session.uses_tls)) + "@" +
                      std::to_string(node.peer_port) + " ";
   line += self ? "myself," : "";
   line += is_master ? "master" : "slave";
@@ -253,7 +259,7 @@ inline void write_cluster_slots_node(const ClusterNode& node, const Session& ses
                                      resp::Writer& reply) {
   reply.array(4);
   reply.bulk(node.host);
-  reply.integer(node.port_for(session.by_tls));
+  reply.integer(node.client_port(session.uses_tls));
   reply.bulk(cluster_node_name(node.id));
   reply.map(0);  // the map of additional endpoints, such as a hostname, is empty
 }
@@ -264,12 +270,12 @@ inline std::vector<const ClusterNode*> reachable_nodes(const Topology& topology,
                                                        const ClusterShard& shard) {
   std::vector<const ClusterNode*> nodes;
   const auto add = [&](NodeId id) {
-    const ClusterNode* node = topology.find(id);
+    const ClusterNode* node = topology.find_node(id);
     if (node != nullptr && !node->host.empty()) nodes.push_back(node);
   };
   add(shard.leader);
   for (const NodeId id : shard.replicas) {
-    const ClusterNode* node = topology.find(id);
+    const ClusterNode* node = topology.find_node(id);
     const bool up = node != nullptr && (node->connected || id == topology.self);
     if (id != shard.leader && up) add(id);
   }
@@ -291,16 +297,16 @@ inline void write_cluster_shards_node(const ClusterNode& node, bool is_master, b
   reply.field("health", up ? "online" : "fail");
 }
 
-inline bool has_address(const Topology& topology, NodeId id) {
-  const ClusterNode* node = topology.find(id);
+inline bool has_client_address(const Topology& topology, NodeId id) {
+  const ClusterNode* node = topology.find_node(id);
   return node != nullptr && !node->host.empty();
 }
 
 // Returns the topology as cluster clients see it, and marks the caller as a cluster client.
 inline Topology topology_for_cluster_client(const LocalCall& call) {
-  call.session.follows_moved = true;
+  call.session.is_cluster_aware = true;
   call.session.topology_sent_at_ms = call.server.now_ms();
-  return for_cluster_clients(call.server.topology());
+  return redis_cluster_view(call.server.topology());
 }
 
 }  // namespace detail
@@ -309,7 +315,7 @@ inline void cluster_nodes(const LocalCall& call) {
   const Topology topology = detail::topology_for_cluster_client(call);
   std::string text;
   for (const ClusterNode& node : topology.nodes) {
-    if (!node.host.empty()) text += detail::node_line(topology, node, call.session);
+    if (!node.host.empty()) text += detail::cluster_nodes_line(topology, node, call.session);
   }
   call.reply().verbatim("txt", text);
 }
@@ -318,7 +324,7 @@ inline void cluster_slots(const LocalCall& call) {
   const Topology topology = detail::topology_for_cluster_client(call);
   std::vector<std::pair<SlotRange, const ClusterShard*>> ranges;
   for (const ClusterShard& shard : topology.shards) {
-    if (!detail::has_address(topology, shard.leader)) continue;
+    if (!detail::has_client_address(topology, shard.leader)) continue;
     for (const SlotRange& range : shard.slots) ranges.emplace_back(range, &shard);
   }
   std::ranges::sort(ranges, {}, [](const auto& each) { return each.first.first; });
@@ -371,12 +377,12 @@ inline constexpr auto kClusterCommands = std::to_array<Command>({
      .flags = kStale | kReadOnly | kNoMulti, .group = "cluster", .since = "3.0.0",
      .complexity = "O(N) where N is the number of keys in the slot",
      .summary = "Counts the keys in a slot", .arguments = "slot", .kind = CommandKind::kScan,
-     .reach = Reach::kSlot},
+     .access_scope = AccessScope::kSlot},
     {.name = "cluster|getkeysinslot", .read = &key_commands::get_keys_in_slot, .arity = 4,
      .flags = kStale | kReadOnly | kNoMulti, .group = "cluster", .since = "3.0.0",
      .complexity = "O(N) where N is the number of keys asked for",
      .summary = "Lists keys in a slot", .arguments = "slot count", .kind = CommandKind::kScan,
-     .reach = Reach::kSlot},
+     .access_scope = AccessScope::kSlot},
     {.name = "cluster|info", .local = &cluster_info, .arity = 2, .flags = kStale,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Describes the state of the cluster"},

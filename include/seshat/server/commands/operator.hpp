@@ -30,16 +30,16 @@ namespace seshat::operator_commands {
 
 inline void config_get(const LocalCall& call) {
   std::vector<std::pair<std::string, std::string>> found;
-  GlobMatcher glob(GlobMatcher::kEventLoopSteps);
+  GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop);
   for (auto& setting : call.server.settings()) {
     const bool is_standalone = call.server.acts_as_standalone(call.session);
     if (is_standalone && setting.first == "cluster-enabled") setting.second = "no";
     for (const std::string_view pattern : call.args.subspan(2)) {
-      if (!glob.matches(pattern, setting.first, Case::kInsensitive)) continue;
+      if (!glob.matches(pattern, setting.first, CaseSensitivity::kInsensitive)) continue;
       found.push_back(std::move(setting));
       break;
     }
-    if (glob.is_exhausted()) return call.reply().error(kPatternTooSlowError);
+    if (glob.is_over_step_limit()) return call.reply().error(kPatternTooSlowError);
   }
   resp::Writer reply = call.reply();
   reply.map(found.size());
@@ -150,16 +150,17 @@ inline void latency_histogram(const LocalCall& call) {
            });
   };
   std::vector<std::pair<std::string_view, const Histogram*>> shown;
-  for (const auto& [name, stats] : call.server.stats.commands()) {
-    if (stats.took.count() > 0 && is_requested(name)) shown.emplace_back(name, &stats.took);
+  for (const auto& [name, stats] : call.server.stats.stats_by_command()) {
+    if (stats.latencies.count() > 0 && is_requested(name))
+      shown.emplace_back(name, &stats.latencies);
   }
   resp::Writer reply = call.reply();
   reply.map(shown.size());
   for (const auto& [name, took] : shown) {
     // For each bucket: its upper bound in µs, and the cumulative count.
     std::vector<std::pair<std::uint64_t, std::uint64_t>> limits;
-    for (std::size_t exponent = 0; exponent < Histogram::kBuckets; ++exponent) {
-      const std::uint64_t below = took->count_below(exponent);
+    for (std::size_t exponent = 0; exponent < Histogram::kBucketCount; ++exponent) {
+      const std::uint64_t below = took->count_below_pow2(exponent);
       if (below > (limits.empty() ? 0 : limits.back().second)) {
         limits.emplace_back(std::uint64_t{1} << exponent, below);
       }
@@ -185,8 +186,9 @@ inline void latency_reset(const LocalCall& call) {
     for (const auto& [name, event] : latency.events()) names.push_back(name);
   }
   resp::Writer reply = call.reply();
-  reply.integer(static_cast<std::uint64_t>(std::count_if(
-      names.begin(), names.end(), [&](const std::string& name) { return latency.forget(name); })));
+  reply.integer(static_cast<std::uint64_t>(
+      std::count_if(names.begin(), names.end(),
+                    [&](const std::string& name) { return latency.reset_event(name); })));
 }
 
 inline void latency_doctor(const LocalCall& call) {
@@ -232,13 +234,14 @@ inline void time(const LocalCall& call) {
 // is the minimum over the shards that the client has written to, or over all shards if the client
 // has written nothing. If another node leads a shard, just enough followers for a majority are
 // assumed. Returns nullopt if there is only one shard and this node does not lead it.
-inline std::optional<std::size_t> caught_up_replicas(const LocalCall& call) {
+inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call) {
   // The smallest count of caught-up replicas among the shards checked so far.
   std::optional<std::size_t> lowest;
   const std::uint64_t written =
       call.session.written_groups >> call.server.routing().shards().front().value;
   for (const ClusterShard& shard : call.server.topology().shards) {
-    if (call.server.routing().has_one_owner()) return call.server.caught_up_replicas(shard.id);
+    if (call.server.routing().is_unsharded_cluster())
+      return call.server.caught_up_replicas(shard.id);
     const bool is_relevant =
         written == 0 || (call.session.written_groups >> shard.id.value & 1) != 0;
     if (!is_relevant) continue;
@@ -253,7 +256,7 @@ inline std::optional<std::size_t> caught_up_replicas(const LocalCall& call) {
 // every committed entry. This function never blocks: it runs after the client's earlier writes were
 // acknowledged, so a majority already has these writes on disk.
 inline void wait(const LocalCall& call) {
-  const std::optional<std::size_t> replicas = caught_up_replicas(call);
+  const std::optional<std::size_t> replicas = count_caught_up_replicas(call);
   if (!replicas) {
     return call.reply().error(
         "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if "
@@ -273,15 +276,15 @@ inline void wait(const LocalCall& call) {
 // disk), followed by the number of other voters that have every committed entry on disk.
 inline void wait_aof(const LocalCall& call) {
   resp::Writer reply = call.reply();
-  const auto local = arguments::integer(reply, call.args[1]);
+  const auto local = arguments::parse_integer_or_reply(reply, call.args[1]);
   if (!local) return;
   if (*local < 0 || *local > 1)
     return reply.error("ERR value is out of range, value must between 0 and 1");
-  if (!arguments::parse_at_least(reply, call.args[2], 0, arguments::kNotPositive)) return;
+  if (!arguments::parse_integer_at_least(reply, call.args[2], 0, arguments::kNotPositive)) return;
   const auto timeout_ms = resp::parse_integer(call.args[3]);
   if (!timeout_ms) return reply.error("ERR timeout is not an integer or out of range");
   if (*timeout_ms < 0) return reply.error("ERR timeout is negative");
-  const std::optional<std::size_t> replicas = caught_up_replicas(call);
+  const std::optional<std::size_t> replicas = count_caught_up_replicas(call);
   if (!replicas) return reply.error("ERR WAITAOF cannot be used with replica instances.");
   reply.array(2);
   reply.integer(1);
@@ -309,7 +312,7 @@ inline void shutdown(const LocalCall& call) {
     return call.reply().error("ERR syntax error");
   }
   if (!abort) {
-    call.session.awaits_exit = true;
+    call.session.has_sent_shutdown = true;
     return call.server.shut_down();
   }
   call.reply().error(
@@ -332,7 +335,8 @@ inline void save_in_background(const LocalCall& call) {
   }
   call.server.begin_save();
   const SaveStatus& status = call.server.save_status();
-  if (!status.is_running && !status.problem.empty()) return call.reply().error(status.problem);
+  if (!status.is_running && !status.last_error.empty())
+    return call.reply().error(status.last_error);
   call.reply().simple_string("Background saving started");
 }
 

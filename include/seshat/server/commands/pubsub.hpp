@@ -3,7 +3,7 @@
 //
 //   SUBSCRIBE a b   ──> Subscriptions ──> a confirmation for each name
 //   PUBLISH a text  ──> ServerControl::publish() ──> the subscribers of all nodes
-//   PUBSUB NUMSUB a ──> count() here, and answer() on the other nodes ──> reply_counts()
+//   PUBSUB NUMSUB a ──> count_local_subscribers() here, and handle_subscriber_count_rpc() on the other nodes ──> reply_subscriber_counts()
 //
 // Messages are never logged: they reach the clients that have subscribed at that time, or nobody
 // (docs/consistency.md). Replies and errors are those of Redis 7.4. As there in cluster mode,
@@ -43,16 +43,16 @@ namespace detail {
 // counted together, shard channels separately.
 inline std::int64_t subscription_count(const Subscriber& subscriber, SubscriptionKind kind) {
   const std::size_t count = kind == SubscriptionKind::kShardChannel
-                                ? subscriber.count(SubscriptionKind::kShardChannel)
-                                : subscriber.count(SubscriptionKind::kChannel) +
-                                      subscriber.count(SubscriptionKind::kPattern);
+                                ? subscriber.subscription_count(SubscriptionKind::kShardChannel)
+                                : subscriber.subscription_count(SubscriptionKind::kChannel) +
+                                      subscriber.subscription_count(SubscriptionKind::kPattern);
   return static_cast<std::int64_t>(count);
 }
 
 // Writes the confirmation for subscribing to or unsubscribing from `name`. `name` is nullopt if the
 // client unsubscribes from everything but has no subscriptions.
-inline void write_confirmation(const LocalCall& call, SubscriptionKind kind,
-                               std::optional<std::string_view> name) {
+inline void write_subscription_reply(const LocalCall& call, SubscriptionKind kind,
+                                     std::optional<std::string_view> name) {
   resp::Writer reply = call.reply();
   reply.push(3);
   reply.bulk(call.command.name);
@@ -61,7 +61,7 @@ inline void write_confirmation(const LocalCall& call, SubscriptionKind kind,
 }
 
 // Returns whether all names hash to the same slot, as Redis Cluster requires within a request.
-inline bool have_one_slot(Args names) {
+inline bool are_in_same_slot(Args names) {
   for (const std::string_view name : names) {
     if (slot_of(name) != slot_of(names[0])) return false;
   }
@@ -69,29 +69,29 @@ inline bool have_one_slot(Args names) {
 }
 
 // Returns an error text if the channel or pattern is too long or too slow to match, else "".
-inline std::string_view name_error(SubscriptionKind kind, std::string_view name) {
-  if (name.size() > kMaxChannelBytes) return kChannelTooLarge;
-  const bool is_slow = kind == SubscriptionKind::kPattern && !is_quick_pattern(name);
+inline std::string_view channel_name_error(SubscriptionKind kind, std::string_view name) {
+  if (name.size() > kMaxChannelBytes) return kChannelTooLargeError;
+  const bool is_slow = kind == SubscriptionKind::kPattern && !is_cheap_to_match(name);
   return is_slow ? "ERR pattern too slow: it may have at most 256 bytes after its first *" : "";
 }
 
 inline void subscribe(const LocalCall& call, SubscriptionKind kind) {
-  if (!call.session.may_subscribe) {
+  if (!call.session.can_subscribe) {
     return call.reply().error("ERR messages can't be received here; connect to the node instead");
   }
   const Args names = call.args.subspan(1);
   for (const std::string_view name : names) {
-    const std::string_view problem = name_error(kind, name);
+    const std::string_view problem = channel_name_error(kind, name);
     if (!problem.empty()) return call.reply().error(problem);
   }
   if (kind == SubscriptionKind::kShardChannel && !call.server.acts_as_standalone(call.session) &&
-      !have_one_slot(names)) {
+      !are_in_same_slot(names)) {
     return call.reply().error("CROSSSLOT Keys in request don't hash to the same slot");
   }
   Subscriptions& subscriptions = call.server.subscriptions;
   for (const std::string_view name : names) {
     subscriptions.add(call.session.id, call.session.subscriber, kind, name);
-    write_confirmation(call, kind, name);
+    write_subscription_reply(call, kind, name);
   }
 }
 
@@ -100,17 +100,17 @@ inline void unsubscribe(const LocalCall& call, SubscriptionKind kind) {
   Subscriber& subscriber = call.session.subscriber;
   const auto leave = [&](std::string_view name) {
     subscriptions.remove(call.session.id, subscriber, kind, name);
-    write_confirmation(call, kind, name);
+    write_subscription_reply(call, kind, name);
   };
   for (const std::string_view name : call.args.subspan(1)) leave(name);
   if (call.args.size() > 1) return;
-  const std::vector<std::string> names = subscriber.names(kind);
-  if (names.empty()) return write_confirmation(call, kind, std::nullopt);
+  const std::vector<std::string> names = subscriber.subscribed_names(kind);
+  if (names.empty()) return write_subscription_reply(call, kind, std::nullopt);
   for (const std::string& name : names) leave(name);
 }
 
 inline void publish(const LocalCall& call, bool is_sharded) {
-  if (call.args[1].size() > kMaxChannelBytes) return call.reply().error(kChannelTooLarge);
+  if (call.args[1].size() > kMaxChannelBytes) return call.reply().error(kChannelTooLargeError);
   const std::size_t receivers =
       call.server.publish({call.args[1], call.args[2], is_sharded, {}, call.session.database});
   call.reply().integer(receivers);
@@ -118,28 +118,28 @@ inline void publish(const LocalCall& call, bool is_sharded) {
 
 // A subcommand of PUBSUB. If `by_pattern` is set, the subcommand selects channel names with an
 // optional glob pattern. Otherwise its arguments are the channel names.
-struct PubSubQuery {
+struct PubSubSubcommand {
   std::string_view subcommand;
   SubscriptionKind kind;
   bool by_pattern;
 };
 
-inline constexpr std::array kPubSubQueries = {
-    PubSubQuery{"channels", SubscriptionKind::kChannel, true},
-    PubSubQuery{"numpat", SubscriptionKind::kPattern, true},
-    PubSubQuery{"numsub", SubscriptionKind::kChannel, false},
-    PubSubQuery{"shardchannels", SubscriptionKind::kShardChannel, true},
-    PubSubQuery{"shardnumsub", SubscriptionKind::kShardChannel, false},
+inline constexpr std::array kSubcommandSpecs = {
+    PubSubSubcommand{"channels", SubscriptionKind::kChannel, true},
+    PubSubSubcommand{"numpat", SubscriptionKind::kPattern, true},
+    PubSubSubcommand{"numsub", SubscriptionKind::kChannel, false},
+    PubSubSubcommand{"shardchannels", SubscriptionKind::kShardChannel, true},
+    PubSubSubcommand{"shardnumsub", SubscriptionKind::kShardChannel, false},
 };
 
-inline const PubSubQuery* find_query(Args args) {
-  const auto found = std::ranges::find_if(kPubSubQueries, [&](const PubSubQuery& query) {
+inline const PubSubSubcommand* find_pubsub_subcommand(Args args) {
+  const auto found = std::ranges::find_if(kSubcommandSpecs, [&](const PubSubSubcommand& query) {
     return args.size() > 1 && equals_ignoring_case(args[1], query.subcommand);
   });
-  return found == kPubSubQueries.end() ? nullptr : &*found;
+  return found == kSubcommandSpecs.end() ? nullptr : &*found;
 }
 
-// Adds another node's subscriber counts to `counts`. `text` is the result of answer() on that node.
+// Adds another node's subscriber counts to `counts`. `text` is the result of handle_subscriber_count_rpc() on that node.
 // Malformed text is ignored, because the node may run a different release.
 inline void add_remote_counts(std::string_view text, SubscriberCounts& counts) {
   resp::ReplyParser parser;
@@ -181,27 +181,29 @@ inline void spublish(const LocalCall& call) { detail::publish(call, true); }
 
 // Returns whether `args` is a valid PUBSUB request whose reply can include other nodes' counts.
 inline bool is_subscriber_count_query(Args args) {
-  const detail::PubSubQuery* query = detail::find_query(args);
+  const detail::PubSubSubcommand* query = detail::find_pubsub_subcommand(args);
   return query != nullptr && !(query->by_pattern && args.size() > 3);
 }
 
 // Counts this node's subscribers for the names that the PUBSUB request `args` selects. Returns
 // nullopt if matching the pattern takes too long.
-inline std::optional<SubscriberCounts> count(const Subscriptions& subscriptions, Args args) {
+inline std::optional<SubscriberCounts> count_local_subscribers(const Subscriptions& subscriptions,
+                                                               Args args) {
   SubscriberCounts counts;
-  const detail::PubSubQuery* query = detail::find_query(args);
+  const detail::PubSubSubcommand* query = detail::find_pubsub_subcommand(args);
   if (query == nullptr) return counts;
   const auto add = [&](std::string_view name) {
-    counts.emplace(name, subscriptions.subscribers(query->kind, name));
+    counts.emplace(name, subscriptions.subscriber_count(query->kind, name));
   };
   if (query->by_pattern) {
     const auto pattern = args.size() > 2 ? std::optional(args[2]) : std::nullopt;
     // Give the glob matcher an extra work budget for each name, about the cost of listing the name.
     constexpr std::uint64_t kStepsPerName = 128;
-    GlobMatcher glob(GlobMatcher::kEventLoopSteps +
-                     kStepsPerName * subscriptions.count(query->kind));
-    const std::vector<std::string_view> names = subscriptions.names(query->kind, pattern, glob);
-    if (glob.is_exhausted()) return std::nullopt;
+    GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop +
+                     kStepsPerName * subscriptions.subscribed_name_count(query->kind));
+    const std::vector<std::string_view> names =
+        subscriptions.subscribed_names(query->kind, pattern, glob);
+    if (glob.is_over_step_limit()) return std::nullopt;
     std::ranges::for_each(names, add);
   } else {
     std::ranges::for_each(args.subspan(2), add);
@@ -210,12 +212,12 @@ inline std::optional<SubscriberCounts> count(const Subscriptions& subscriptions,
 }
 
 // Writes the reply to PUBSUB, adding up this node's counts and the other nodes' `answers`.
-inline void reply_counts(Args args, std::optional<SubscriberCounts> local_counts,
-                         std::span<const std::string> answers, resp::Writer reply) {
+inline void reply_subscriber_counts(Args args, std::optional<SubscriberCounts> local_counts,
+                                    std::span<const std::string> answers, resp::Writer reply) {
   if (!local_counts) return reply.error(kPatternTooSlowError);
   SubscriberCounts& counts = *local_counts;
   for (const std::string& text : answers) detail::add_remote_counts(text, counts);
-  const detail::PubSubQuery& query = *detail::find_query(args);
+  const detail::PubSubSubcommand& query = *detail::find_pubsub_subcommand(args);
   if (query.kind == SubscriptionKind::kPattern) {
     return reply.integer(counts.size());
   }
@@ -233,21 +235,24 @@ inline void reply_counts(Args args, std::optional<SubscriberCounts> local_counts
 
 // Handles any subcommand of PUBSUB, counting only the clients of this node.
 inline void pubsub(const LocalCall& call) {
-  const detail::PubSubQuery& query = *detail::find_query(call.args);
+  const detail::PubSubSubcommand& query = *detail::find_pubsub_subcommand(call.args);
   if (query.by_pattern && call.args.size() > 3) return call.reply_arity_error();
-  reply_counts(call.args, count(call.server.subscriptions, call.args), {}, call.reply());
+  reply_subscriber_counts(call.args, count_local_subscribers(call.server.subscriptions, call.args),
+                          {}, call.reply());
 }
 
 // Returns this node's subscriber counts for another node's PUBSUB request. `rpc` is that request,
 // encoded by append_command().
-inline std::string answer(const Subscriptions& subscriptions, std::string_view rpc) {
+inline std::string handle_subscriber_count_rpc(const Subscriptions& subscriptions,
+                                               std::string_view rpc) {
   resp::ReplyParser parser;
   if (parser.parse(rpc) != resp::Status::kComplete) return {};
   const resp::Value request = parser.take();
   std::vector<std::string_view> args;
   args.reserve(request.elements.size());
   for (const resp::Value& word : request.elements) args.push_back(word.text);
-  const SubscriberCounts counts = count(subscriptions, args).value_or(SubscriberCounts());
+  const SubscriberCounts counts =
+      count_local_subscribers(subscriptions, args).value_or(SubscriberCounts());
   std::string text;
   resp::Writer writer(text, resp::Protocol::kResp2);
   writer.array(2 * counts.size());

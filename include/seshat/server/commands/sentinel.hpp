@@ -52,14 +52,14 @@ inline const ClusterShard& shard_for_master_name(const LocalCall& call, const To
 
 // Returns the shard's leader or, during an election, its previous leader. Returns nullptr if the
 // leader or its address is unknown.
-inline const ClusterNode* last_leader(const Topology& topology, const ClusterShard& shard) {
-  const ClusterNode* node = topology.find(shard.leader);
+inline const ClusterNode* last_known_leader(const Topology& topology, const ClusterShard& shard) {
+  const ClusterNode* node = topology.find_node(shard.leader);
   return node == nullptr || node->host.empty() ? nullptr : node;
 }
 
 // Returns the shard's current leader, or null if it has none.
-inline const ClusterNode* leader(const Topology& topology, const ClusterShard& shard) {
-  return shard.is_led ? last_leader(topology, shard) : nullptr;
+inline const ClusterNode* current_leader(const Topology& topology, const ClusterShard& shard) {
+  return shard.has_leader ? last_known_leader(topology, shard) : nullptr;
 }
 
 inline bool is_up(const Topology& topology, const ClusterNode& node) {
@@ -75,7 +75,7 @@ inline std::vector<const ClusterNode*> nodes_except(const Topology& topology, No
   return nodes;
 }
 
-inline void reply_fields(const Fields& fields, resp::Writer& reply) {
+inline void write_field_map(const Fields& fields, resp::Writer& reply) {
   reply.map(fields.size());
   for (const auto& [name, value] : fields) {
     reply.field(name, value);
@@ -83,10 +83,10 @@ inline void reply_fields(const Fields& fields, resp::Writer& reply) {
 }
 
 // Returns the reply fields that masters, replicas and Sentinels have in common.
-inline Fields common_fields(const LocalCall& call, const ClusterNode* node, std::string name,
-                            std::string flags) {
+inline Fields common_instance_fields(const LocalCall& call, const ClusterNode* node,
+                                     std::string name, std::string flags) {
   const std::string port =
-      std::to_string(node == nullptr ? 0 : node->port_for(call.session.by_tls));
+      std::to_string(node == nullptr ? 0 : node->client_port(call.session.uses_tls));
   return {{"name", std::move(name)},
           {"ip", node == nullptr ? "" : node->host},
           {"port", port},
@@ -105,16 +105,16 @@ inline void append_fields(Fields& fields, Fields more) {
 }
 
 // Writes the fields that SENTINEL MASTER reports for the master `name`.
-inline void reply_master(const LocalCall& call, const Topology& topology, std::string_view name,
-                         resp::Writer& reply) {
+inline void write_master_info(const LocalCall& call, const Topology& topology,
+                              std::string_view name, resp::Writer& reply) {
   const ClusterShard& shard = shard_for_master_name(call, topology, name);
-  const ClusterNode* node = last_leader(topology, shard);
+  const ClusterNode* node = last_known_leader(topology, shard);
   const std::size_t followers =
       nodes_except(topology, node == nullptr ? NodeId{} : node->id).size();
   const std::size_t sentinels = nodes_except(topology, topology.self).size();
-  const bool is_led = leader(topology, shard) != nullptr;
-  Fields fields =
-      common_fields(call, node, std::string(name), is_led ? "master" : "master,s_down,o_down");
+  const bool is_led = current_leader(topology, shard) != nullptr;
+  Fields fields = common_instance_fields(call, node, std::string(name),
+                                         is_led ? "master" : "master,s_down,o_down");
   append_fields(fields, {{"info-refresh", "0"},
                          {"role-reported", "master"},
                          {"role-reported-time", "0"},
@@ -124,7 +124,7 @@ inline void reply_master(const LocalCall& call, const Topology& topology, std::s
                          {"quorum", std::to_string(topology.nodes.size() / 2 + 1)},
                          {"failover-timeout", "0"},
                          {"parallel-syncs", "1"}});
-  reply_fields(fields, reply);
+  write_field_map(fields, reply);
 }
 
 }  // namespace detail
@@ -138,7 +138,7 @@ inline void role(const LocalCall& call) {
   const ClusterShard* const led = topology.first_shard_led_by(topology.self);
   const ClusterShard& shard =
       led != nullptr ? *led : detail::shard_for_master_name(call, topology, {});
-  const ClusterNode* leader = detail::leader(topology, shard);
+  const ClusterNode* leader = detail::current_leader(topology, shard);
   const auto offset =
       static_cast<std::int64_t>(replication_offset(status, topology.self, shard.id));
   resp::Writer reply = call.reply();
@@ -146,7 +146,7 @@ inline void role(const LocalCall& call) {
     reply.array(5);
     reply.bulk("slave");
     reply.bulk(leader == nullptr ? "" : leader->host);
-    reply.integer(leader == nullptr ? 0 : leader->port_for(call.session.by_tls));
+    reply.integer(leader == nullptr ? 0 : leader->client_port(call.session.uses_tls));
     reply.bulk(leader == nullptr ? "connect" : "connected");
     return reply.integer(offset);
   }
@@ -159,7 +159,7 @@ inline void role(const LocalCall& call) {
   for (const ClusterNode* follower : followers) {
     reply.array(3);
     reply.bulk(follower->host);
-    reply.bulk(std::to_string(follower->port_for(call.session.by_tls)));
+    reply.bulk(std::to_string(follower->client_port(call.session.uses_tls)));
     reply.bulk(std::to_string(replication_offset(status, follower->id, shard.id)));
   }
 }
@@ -167,21 +167,21 @@ inline void role(const LocalCall& call) {
 // ---- SENTINEL -----------------------------------------------------------------------------------
 
 inline void get_master_address(const LocalCall& call) {
-  call.server.master_changes.add_name(call.args[2]);
+  call.server.switch_master_announcer.add_master_name(call.args[2]);
   const Topology topology = call.server.topology();
   const ClusterNode* leader =
-      detail::leader(topology, detail::shard_for_master_name(call, topology, call.args[2]));
+      detail::current_leader(topology, detail::shard_for_master_name(call, topology, call.args[2]));
   resp::Writer reply = call.reply();
   if (leader == nullptr) return reply.null_array();
   reply.array(2);
   reply.bulk(leader->host);
-  reply.bulk(std::to_string(leader->port_for(call.session.by_tls)));
+  reply.bulk(std::to_string(leader->client_port(call.session.uses_tls)));
 }
 
 // Handles SENTINEL MASTER name.
 inline void master(const LocalCall& call) {
   resp::Writer reply = call.reply();
-  detail::reply_master(call, call.server.topology(), call.args[2], reply);
+  detail::write_master_info(call, call.server.topology(), call.args[2], reply);
 }
 
 // Handles SENTINEL MASTERS.
@@ -189,13 +189,13 @@ inline void masters(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const std::vector<std::string_view> given = split(call.server.master_names, ", ");
   std::vector<std::string> names(given.begin(), given.end());
-  for (std::uint32_t i = 1; i < call.session.databases; ++i) {
-    if (call.server.routing().scope_of(i) == KeyScope::Kind::kDatabase)
+  for (std::uint32_t i = 1; i < call.session.database_count; ++i) {
+    if (call.server.routing().key_scope_for(i) == KeyScope::Kind::kDatabase)
       names.push_back("db" + std::to_string(i));
   }
   resp::Writer reply = call.reply();
   reply.array(names.size());
-  for (const std::string_view name : names) detail::reply_master(call, topology, name, reply);
+  for (const std::string_view name : names) detail::write_master_info(call, topology, name, reply);
 }
 
 // Handles SENTINEL REPLICAS: lists all nodes except the shard's leader.
@@ -203,17 +203,17 @@ inline void replicas(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
   const ClusterShard& shard = detail::shard_for_master_name(call, topology, call.args[2]);
-  const ClusterNode* leader = detail::last_leader(topology, shard);
+  const ClusterNode* leader = detail::last_known_leader(topology, shard);
   const auto nodes = detail::nodes_except(topology, leader == nullptr ? NodeId{} : leader->id);
   const std::string master_port =
-      std::to_string(leader == nullptr ? 0 : leader->port_for(call.session.by_tls));
+      std::to_string(leader == nullptr ? 0 : leader->client_port(call.session.uses_tls));
   resp::Writer reply = call.reply();
   reply.array(nodes.size());
   for (const ClusterNode* node : nodes) {
     const bool is_up = detail::is_up(topology, *node);
-    const std::string port = std::to_string(node->port_for(call.session.by_tls));
-    detail::Fields fields = detail::common_fields(call, node, node->host + ":" + port,
-                                                  is_up ? "slave" : "s_down,slave,disconnected");
+    const std::string port = std::to_string(node->client_port(call.session.uses_tls));
+    detail::Fields fields = detail::common_instance_fields(
+        call, node, node->host + ":" + port, is_up ? "slave" : "s_down,slave,disconnected");
     detail::append_fields(
         fields,
         {{"info-refresh", "0"},
@@ -226,24 +226,24 @@ inline void replicas(const LocalCall& call) {
          {"slave-priority", "100"},
          {"slave-repl-offset", std::to_string(replication_offset(status, node->id, shard.id))},
          {"replica-announced", "1"}});
-    detail::reply_fields(fields, reply);
+    detail::write_field_map(fields, reply);
   }
 }
 
 // Handles SENTINEL SENTINELS: lists the other nodes. Clients add them to their list of Sentinels.
 inline void sentinels(const LocalCall& call) {
-  call.server.master_changes.add_name(call.args[2]);
+  call.server.switch_master_announcer.add_master_name(call.args[2]);
   const Topology topology = call.server.topology();
   const auto nodes = detail::nodes_except(topology, topology.self);
   resp::Writer reply = call.reply();
   reply.array(nodes.size());
   for (const ClusterNode* node : nodes) {
-    detail::Fields fields =
-        detail::common_fields(call, node, cluster_node_name(node->id),
-                              node->connected ? "sentinel" : "s_down,sentinel,disconnected");
+    detail::Fields fields = detail::common_instance_fields(
+        call, node, cluster_node_name(node->id),
+        node->connected ? "sentinel" : "s_down,sentinel,disconnected");
     detail::append_fields(
         fields, {{"last-hello-message", "0"}, {"voted-leader", "?"}, {"voted-leader-epoch", "0"}});
-    detail::reply_fields(fields, reply);
+    detail::write_field_map(fields, reply);
   }
 }
 
@@ -271,34 +271,34 @@ inline void my_id(const LocalCall& call) {
 
 // clang-format off
 inline constexpr auto kSentinelCommands = std::to_array<Command>({
-    {.name = "sentinel|ckquorum", .local = &check_quorum, .arity = 3, .flags = kAnyStateFlags,
+    {.name = "sentinel|ckquorum", .local = &check_quorum, .arity = 3, .flags = kNoScriptLoadingStale,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
      .summary = "Checks whether a majority of the nodes is connected", .arguments = "master-name"},
     {.name = "sentinel|get-master-addr-by-name", .local = &get_master_address, .arity = 3,
-     .flags = kAnyStateFlags, .group = "sentinel", .since = "2.8.4",
+     .flags = kNoScriptLoadingStale, .group = "sentinel", .since = "2.8.4",
      .complexity = "O(N) where N is the number of nodes",
      .summary = "Gets the address of the leader", .arguments = "master-name"},
-    {.name = "sentinel|master", .local = &master, .arity = 3, .flags = kAnyStateFlags,
+    {.name = "sentinel|master", .local = &master, .arity = 3, .flags = kNoScriptLoadingStale,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
      .summary = "Describes the leader", .arguments = "master-name"},
-    {.name = "sentinel|masters", .local = &masters, .arity = 2, .flags = kAnyStateFlags,
+    {.name = "sentinel|masters", .local = &masters, .arity = 2, .flags = kNoScriptLoadingStale,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
      .summary = "Describes the leader, once for each of client.master_names"},
-    {.name = "sentinel|myid", .local = &my_id, .arity = 2, .flags = kAnyStateFlags, .group = "sentinel",
+    {.name = "sentinel|myid", .local = &my_id, .arity = 2, .flags = kNoScriptLoadingStale, .group = "sentinel",
      .since = "6.2.0", .complexity = "O(1)", .summary = "Gets the id of this node"},
-    {.name = "sentinel|replicas", .local = &replicas, .arity = 3, .flags = kAnyStateFlags,
+    {.name = "sentinel|replicas", .local = &replicas, .arity = 3, .flags = kNoScriptLoadingStale,
      .group = "sentinel", .since = "5.0.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the followers", .arguments = "master-name"},
-    {.name = "sentinel|sentinels", .local = &sentinels, .arity = 3, .flags = kAnyStateFlags,
+    {.name = "sentinel|sentinels", .local = &sentinels, .arity = 3, .flags = kNoScriptLoadingStale,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the other nodes, because each node is a Sentinel",
      .arguments = "master-name"},
-    {.name = "sentinel|slaves", .local = &replicas, .arity = 3, .flags = kAnyStateFlags,
+    {.name = "sentinel|slaves", .local = &replicas, .arity = 3, .flags = kNoScriptLoadingStale,
      .group = "sentinel", .since = "2.8.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the followers", .arguments = "master-name"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
-    {.name = "role", .local = &role, .arity = 1, .flags = kAnyStateFlags | kFast | kDangerous,
+    {.name = "role", .local = &role, .arity = 1, .flags = kNoScriptLoadingStale | kFast | kDangerous,
      .group = "server", .since = "2.8.12", .complexity = "O(1)",
      .summary = "Tells whether this node leads, and which nodes follow or lead it"},
     {.name = "sentinel", .arity = -2, .group = "sentinel", .since = "2.8.4",

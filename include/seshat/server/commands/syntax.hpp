@@ -73,7 +73,7 @@ inline constexpr std::array<std::pair<std::string_view, std::string_view>, 4> kA
 namespace detail {
 
 // Returns the type of the command argument called `name`. The default type is "string".
-inline std::string_view type_of(std::string_view name) {
+inline std::string_view argument_type_of(std::string_view name) {
   for (const auto& [type, names] : kArgumentTypes) {
     const std::vector<std::string_view> all = split(names, " ");
     if (std::ranges::find(all, name) != all.end()) return type;
@@ -89,15 +89,15 @@ class SyntaxParser {
   // Parses arguments up to a closing bracket, a "|" or the end.
   std::vector<Argument> parse_sequence() {
     std::vector<Argument> arguments;
-    while (!word_.empty() && !next_word_is("|") && !next_word_is(")") && !next_word_is("]"))
-      arguments.push_back(argument());
+    while (!next_word_.empty() && !next_word_is("|") && !next_word_is(")") && !next_word_is("]"))
+      arguments.push_back(parse_argument());
     return arguments;
   }
 
  private:
-  [[nodiscard]] bool next_word_is(std::string_view word) const { return word_ == word; }
-  [[nodiscard]] bool starts_with_char_in(char first, char last) const {
-    return !word_.empty() && word_.front() >= first && word_.front() <= last;
+  [[nodiscard]] bool next_word_is(std::string_view word) const { return next_word_ == word; }
+  [[nodiscard]] bool is_next_char_between(char first, char last) const {
+    return !next_word_.empty() && next_word_.front() >= first && next_word_.front() <= last;
   }
 
   // Reads the next word: a bracket, or everything up to a bracket or space.
@@ -105,18 +105,18 @@ class SyntaxParser {
     unparsed_text_.remove_prefix(
         std::min(unparsed_text_.find_first_not_of(' '), unparsed_text_.size()));
     const std::size_t end = std::min(unparsed_text_.find_first_of(" []()"), unparsed_text_.size());
-    word_ = unparsed_text_.substr(0, end == 0 ? 1 : end);
-    unparsed_text_.remove_prefix(word_.size());
+    next_word_ = unparsed_text_.substr(0, end == 0 ? 1 : end);
+    unparsed_text_.remove_prefix(next_word_.size());
   }
 
   // Parses the next argument of the syntax text, including any brackets around it.
-  Argument argument() {
+  Argument parse_argument() {
     Argument parsed;
     const bool is_group = next_word_is("(");
     if (next_word_is("[") || is_group) {
       const bool is_optional = next_word_is("[");
       advance();
-      parsed = argument();
+      parsed = parse_argument();
       parsed.is_optional = parsed.is_optional || is_optional;
       advance();  // skip the closing bracket
     } else {
@@ -133,15 +133,15 @@ class SyntaxParser {
   // Parses an argument that is not in brackets.
   Argument parse_unbracketed() {
     Argument parsed;
-    if (starts_with_char_in('A', 'Z')) {
+    if (is_next_char_between('A', 'Z')) {
       parsed.token = take_word(parsed);
-      if (!starts_with_char_in('a', 'z')) {
+      if (!is_next_char_between('a', 'z')) {
         for (const char c : parsed.token) parsed.name += to_lower(c);
         parsed.type = "pure-token";
         return parsed;
       }
     }
-    const bool is_group = word_.ends_with(':');
+    const bool is_group = next_word_.ends_with(':');
     const std::string_view word = take_word(parsed);
     if (is_group) {
       parsed.name = word;
@@ -150,7 +150,8 @@ class SyntaxParser {
     }
     const std::size_t equals = word.find('=');
     parsed.name = word.substr(0, equals);
-    parsed.type = equals == std::string_view::npos ? type_of(word) : word.substr(equals + 1);
+    parsed.type =
+        equals == std::string_view::npos ? argument_type_of(word) : word.substr(equals + 1);
     if (parsed.type.starts_with('\'')) {
       parsed.token = parsed.type.substr(1, parsed.type.size() - 2);
       parsed.type = "pure-token";
@@ -171,7 +172,8 @@ class SyntaxParser {
   // Consumes the next word and returns it without a trailing ":" or "@version". Stores the version
   // in the argument's `since`.
   std::string_view take_word(Argument& parsed) {
-    const std::string_view word = word_.substr(0, word_.size() - (word_.ends_with(':') ? 1 : 0));
+    const std::string_view word =
+        next_word_.substr(0, next_word_.size() - (next_word_.ends_with(':') ? 1 : 0));
     advance();
     const std::size_t at = word.find('@');
     if (at == std::string_view::npos) return word;
@@ -180,7 +182,7 @@ class SyntaxParser {
   }
 
   std::string_view unparsed_text_;
-  std::string_view word_;  // the next word to parse; empty at the end
+  std::string_view next_word_;  // the next word to parse; empty at the end
 };
 
 inline std::string usage_of(const Argument& argument);

@@ -2,7 +2,7 @@
 // seshat/server/requests/admission.hpp - decides whether a request may run, and whether it may run now.
 //
 //   args ──> admit() ──> kRun      the command is valid, and the user may run it
-//                    ├─> kRefuse   reply() is the error, or the HELP of a command
+//                    ├─> kRefuse   refusal_reply() is the error, or the HELP of a command
 //                    └─> kWait     until must_wait() is false
 //
 // A write waits until earlier reads are served, so that they don't see it. Some commands wait for
@@ -35,7 +35,7 @@ namespace seshat {
 // Decides whether a client's request runs now, waits, or is refused.
 class Admission {
  public:
-  explicit Admission(Requests& requests)
+  explicit Admission(InFlightRequests& requests)
       : requests_(requests),
         session_(requests.session),
         server_(requests.host.control()),
@@ -43,38 +43,38 @@ class Admission {
         store_(requests.host.store()) {}
 
   // The decision about a request: execute it, reply with an error, or try it again later.
-  enum class Answer : std::uint8_t { kRun, kRefuse, kWait };
+  enum class Decision : std::uint8_t { kRun, kRefuse, kWait };
   // Decides whether the request `args` runs now, is refused, or has to wait.
-  [[nodiscard]] Answer admit(Args args) {
-    reply_.clear();
-    resp::Writer reply(reply_, session_.protocol);
+  [[nodiscard]] Decision admit(Args args) {
+    refusal_reply_.clear();
+    resp::Writer reply(refusal_reply_, session_.protocol);
     command_ = check_request(args, requests_.host.limits(), session_, reply);
     waits_for_ = WaitsFor::kNothing;
     if (command_ != nullptr && session_.permissions != nullptr) {
       if (requests_.session_changes_in_flight > 0) {
         // Delay the permission check, because a pending ACL SETUSER may permit this request.
         waits_for_ = WaitsFor::kReplies;
-      } else if (awaits_users(*command_, args)) {
+      } else if (must_wait_for_acl(*command_, args)) {
         waits_for_ = WaitsFor::kPause;
       } else if (!check_permission(*command_, args)) {
         command_ = nullptr;
       }
     }
     if (command_ != nullptr && waits_for_ == WaitsFor::kNothing) {
-      waits_for_ = why_delayed(*command_, args);
-      const bool may_publish = command_->has(kPublishes) || command_->has(kScripting) ||
+      waits_for_ = delay_reason(*command_, args);
+      const bool may_publish = command_->has_flag(kPublishes) || command_->has_flag(kScripting) ||
                                command_->kind == CommandKind::kExec;
       if (may_publish && waits_for_ == WaitsFor::kNothing)
         waits_for_ = keep_publish_order(*command_);
     }
     if (is_paused() && server_.is_shutting_down) return refuse_while_stopping();
-    if (waits_for_ != WaitsFor::kNothing) return Answer::kWait;
-    return command_ != nullptr ? Answer::kRun : Answer::kRefuse;
+    if (waits_for_ != WaitsFor::kNothing) return Decision::kWait;
+    return command_ != nullptr ? Decision::kRun : Decision::kRefuse;
   }
   // Returns the command that admit() accepted, or null if it refused the request.
   [[nodiscard]] const Command* command() const { return command_; }
   // Returns the reply to a request that admit() has refused: an error, or a HELP text.
-  [[nodiscard]] const std::string& reply() const { return reply_; }
+  [[nodiscard]] const std::string& refusal_reply() const { return refusal_reply_; }
 
   // Returns whether the last request for which admit() returned kWait must still wait.
   [[nodiscard]] bool must_wait() const {
@@ -86,7 +86,7 @@ class Admission {
       case WaitsFor::kReplies:
         return !requests_.replies.empty();
       case WaitsFor::kSlowWrites:
-        return !requests_.slow_write_limiter.has_room(*command_);
+        return !requests_.slow_write_limiter.can_start(*command_);
       case WaitsFor::kPause:
         return true;
     }
@@ -103,68 +103,73 @@ class Admission {
 
   // Refuses a paused request during shutdown, because the pause might outlast this node. The client
   // has to use another node.
-  [[nodiscard]] Answer refuse_while_stopping() {
+  [[nodiscard]] Decision refuse_while_stopping() {
     waits_for_ = WaitsFor::kNothing;
     command_ = nullptr;
-    requests_.refuse_while_stopping(resp::Writer(reply_, session_.protocol));
-    return Answer::kRefuse;
+    requests_.refuse_while_stopping(resp::Writer(refusal_reply_, session_.protocol));
+    return Decision::kRefuse;
   }
   // Returns what the request must wait for before it may run, or kNothing.
-  [[nodiscard]] WaitsFor why_delayed(const Command& command, Args args) const {
-    const bool depends_on_reply =
-        requests_.must_drain() || requests_.session_changes_in_flight > 0 || requests_.is_blocked();
+  [[nodiscard]] WaitsFor delay_reason(const Command& command, Args args) const {
+    const bool depends_on_reply = requests_.must_drain() ||
+                                  requests_.session_changes_in_flight > 0 ||
+                                  requests_.has_blocking_request();
     if (depends_on_reply) return WaitsFor::kReplies;
     const bool may_write = command.is_write() || command.kind == CommandKind::kExec;
     if (requests_.reads_in_flight > 0) {
       // A read waits for an earlier WATCH, so that it can't return older data than WATCH saw.
       const bool follows_watch = command.is_read() && requests_.watches_in_flight > 0;
-      if (may_write || command.has(kClearsWatches) || follows_watch) return WaitsFor::kReads;
+      if (may_write || command.has_flag(kClearsWatches) || follows_watch) return WaitsFor::kReads;
     }
-    if (command.has(kWaitsForReplies) && !requests_.replies.empty()) return WaitsFor::kReplies;
-    if (may_write && !requests_.slow_write_limiter.has_room(command) && !session_.queues(command)) {
+    if (command.has_flag(kWaitsForReplies) && !requests_.replies.empty()) return WaitsFor::kReplies;
+    if (may_write && !requests_.slow_write_limiter.can_start(command) &&
+        !session_.should_queue(command)) {
       return WaitsFor::kSlowWrites;
     }
     const bool is_delayed =
-        (access_.delays(may_write) && access_.delays(counts_as_write(command))) ||
+        (access_.is_command_paused(may_write) &&
+         access_.is_command_paused(counts_as_write(command))) ||
         ((may_write || access_.awaits_leader) && must_wait_for_group(command, args, may_write)) ||
-        ((command.has(kScripting) || session_.transaction.active()) &&
-         store_.pause_for_version()) ||
-        (command.has(kPublishes) && !server_.may_publish()) ||
+        ((command.has_flag(kScripting) || session_.transaction.is_in_multi()) &&
+         store_.pause_if_version_pending()) ||
+        (command.has_flag(kPublishes) && !server_.can_publish_now()) ||
         (adds_subscription(command) && !server_.subscribe_to_other_nodes()) ||
-        (command.has(kNeedsChangeReports) && !enable_change_reports());
+        (command.has_flag(kNeedsChangeReports) && !enable_change_reports());
     return is_delayed ? WaitsFor::kPause : WaitsFor::kNothing;
   }
   // Returns whether CLIENT PAUSE WRITE treats the command as a write.
   [[nodiscard]] bool counts_as_write(const Command& command) const {
     if (command.kind != CommandKind::kExec) return command.is_write();
     return std::ranges::any_of(session_.transaction.commands(), [](const auto& queued) {
-      return queued.command->is_write() || queued.command->has(kPublishes);
+      return queued.command->is_write() || queued.command->has_flag(kPublishes);
     });
   }
 
   [[nodiscard]] bool adds_subscription(const Command& command) const {
-    if (command.kind != CommandKind::kExec) return command.has(kSubscribes);
-    return std::ranges::any_of(session_.transaction.commands(),
-                               [](const auto& queued) { return queued.command->has(kSubscribes); });
+    if (command.kind != CommandKind::kExec) return command.has_flag(kSubscribes);
+    return std::ranges::any_of(session_.transaction.commands(), [](const auto& queued) {
+      return queued.command->has_flag(kSubscribes);
+    });
   }
   // The stages of a request at which it may publish Pub/Sub messages.
-  struct PublishTimes {
-    bool with_entry = false;  // when the log entry is applied (PUBLISH in a script)
-    bool with_reply = false;  // when the reply is built (PUBLISH in a transaction)
-    bool at_once = false;     // as soon as the request runs (plain PUBLISH)
+  struct PublishStages {
+    bool on_apply = false;  // when the log entry is applied (PUBLISH in a script)
+    bool on_reply = false;  // when the reply is built (PUBLISH in a transaction)
+    bool at_once = false;   // as soon as the request runs (plain PUBLISH)
   };
   // Returns at which stages of its execution `command` may publish Pub/Sub messages.
-  [[nodiscard]] PublishTimes publish_times_of(const Command& command) const {
-    if (session_.queues(command)) return {};
+  [[nodiscard]] PublishStages publish_stages_of(const Command& command) const {
+    if (session_.should_queue(command)) return {};
     if (command.kind != CommandKind::kExec) {
-      return {command.has(kScripting) && command.is_write(), false, command.has(kPublishes)};
+      return {command.has_flag(kScripting) && command.is_write(), false,
+              command.has_flag(kPublishes)};
     }
     bool has_script = false;
     bool publishes = false;
     bool has_entry = false;
     for (const auto& [queued, words] : session_.transaction.commands()) {
-      has_script = has_script || queued->has(kScripting);
-      publishes = publishes || queued->has(kPublishes);
+      has_script = has_script || queued->has_flag(kScripting);
+      publishes = publishes || queued->has_flag(kPublishes);
       has_entry = has_entry || queued->accesses_keys();
     }
     return {has_script, publishes, publishes && !has_entry};
@@ -172,26 +177,26 @@ class Admission {
   // Keeps the Pub/Sub messages of a pipeline in order. Returns kReplies if the messages of
   // `command` could overtake those of an earlier request.
   [[nodiscard]] WaitsFor keep_publish_order(const Command& command) {
-    if (requests_.replies.empty()) pending_publish_times_ = {};
-    const PublishTimes next = publish_times_of(command);
-    const bool overtakes = (next.at_once && (pending_publish_times_.with_entry ||
-                                             pending_publish_times_.with_reply)) ||
-                           (next.with_entry && pending_publish_times_.with_reply);
+    if (requests_.replies.empty()) pending_publish_stages_ = {};
+    const PublishStages next = publish_stages_of(command);
+    const bool overtakes =
+        (next.at_once && (pending_publish_stages_.on_apply || pending_publish_stages_.on_reply)) ||
+        (next.on_apply && pending_publish_stages_.on_reply);
     if (overtakes) return WaitsFor::kReplies;
-    pending_publish_times_.with_entry = pending_publish_times_.with_entry || next.with_entry;
-    pending_publish_times_.with_reply = pending_publish_times_.with_reply || next.with_reply;
+    pending_publish_stages_.on_apply = pending_publish_stages_.on_apply || next.on_apply;
+    pending_publish_stages_.on_reply = pending_publish_stages_.on_reply || next.on_reply;
     return WaitsFor::kNothing;
   }
   // Returns whether the request must wait because one of its Raft groups has a full log or is
   // electing a leader.
   [[nodiscard]] bool must_wait_for_group(const Command& command, Args args, bool may_write) const {
     const auto awaits = [&](const Route& to) {
-      return (may_write && store_.pause_if_full(to.group)) ||
+      return (may_write && store_.pause_if_backlog_full(to.group)) ||
              (access_.awaits_leader && store_.awaits_leader(to.group) &&
               must_wait_for_leader(command, to));
     };
     const RoutingTable& routing = requests_.routing;
-    if (routing.scope_of(0) == KeyScope::Kind::kAll) return awaits({routing.shard_of(0, 0)});
+    if (routing.key_scope_for(0) == KeyScope::Kind::kAll) return awaits({routing.shard_of(0, 0)});
     if (command.group == "sentinel" ||
         Router::is_for_all_shards(routing, command, session_.database)) {
       return std::ranges::any_of(routing.data_groups(), [&](GroupId group) {
@@ -202,7 +207,7 @@ class Admission {
     command.kind == CommandKind::kExec ? router.add(session_.transaction)
                                        : router.add(command, args);
     const Route to = router.route();
-    return router.error().empty() && to.any_group([&](GroupId group) {
+    return router.error().empty() && to.any_group_matches([&](GroupId group) {
       return awaits({.group = group, .is_forwarded = to.is_forwarded});
     });
   }
@@ -213,55 +218,58 @@ class Admission {
     if (command.group == "sentinel") return true;
     const bool touches_keys = command.is_write() || command.kind == CommandKind::kExec ||
                               (command.is_read() && !session_.read_only);
-    return touches_keys && !session_.queues(command) && requests_.forwards(to);
+    return touches_keys && !session_.should_queue(command) && requests_.should_forward(to);
   }
   // Asks every shard to report changed keys, for CLIENT TRACKING. Returns false if some shard does
   // not report yet, because it must first finish the log entries that it is applying.
   [[nodiscard]] bool enable_change_reports() const {
     bool all_enabled = true;
     for (const GroupId shard : requests_.routing.shards()) {
-      all_enabled = store_.reports().report_changed_keys(shard) && all_enabled;
+      all_enabled = store_.key_change_reports().start_tracking_changed_keys(shard) && all_enabled;
     }
     if (!all_enabled) server_.tracked_keys.awaits_key_change_reports = true;
     return all_enabled;
   }
   // Returns whether the request must wait until this node has loaded the cluster's ACL users. Until
   // they are loaded, only users from the local client.acl_file can log in.
-  [[nodiscard]] bool awaits_users(const Command& command, Args args) const {
+  [[nodiscard]] bool must_wait_for_acl(const Command& command, Args args) const {
     if (!access_.awaits_users || access_.users.is_from_acl_file(session_.user)) return false;
     const bool logs_in = command.name == "auth" || (command.name == "hello" && args.size() > 2);
     return logs_in || !session_.permissions->check(command, args).is_allowed();
   }
-  // Returns whether the user may run the command. If not, writes the error to reply_.
+  // Returns whether the user may run the command. If not, writes the error to refusal_reply_.
   [[nodiscard]] bool check_permission(const Command& command, Args args) {
-    const Verdict verdict = session_.permissions->check(command, args);
+    const AclCheckResult verdict = session_.permissions->check(command, args);
     if (verdict.is_allowed()) return true;
-    if (access_.users.is_waiting() && !access_.users.is_from_acl_file(session_.user)) {
-      resp::Writer(reply_, session_.protocol).error(users_unknown_error());
+    if (access_.users.is_awaiting_cluster_users() &&
+        !access_.users.is_from_acl_file(session_.user)) {
+      resp::Writer(refusal_reply_, session_.protocol).error(acl_not_loaded_error());
       return false;
     }
-    resp::Writer(reply_, session_.protocol)
-        .error(acl_commands::no_permission_text(session_, verdict, command.name));
+    resp::Writer(refusal_reply_, session_.protocol)
+        .error(acl_commands::no_permission_error(session_, verdict, command.name));
     acl_commands::log_denial(server_, session_, verdict, command, args);
     return false;
   }
   // Returns the error for a request that arrives before this node has loaded the cluster's ACL
   // users. If the cluster has no leader, returns the error about the missing leader instead.
-  [[nodiscard]] std::string users_unknown_error() const {
-    std::string text = store_.refusal_text(kFirstDataGroup, 0, Refusal::kNoQuorum, session_.by_tls);
-    return text.starts_with("MOVED ") ? std::string(connection_commands::kUsersUnknownText) : text;
+  [[nodiscard]] std::string acl_not_loaded_error() const {
+    std::string text =
+        store_.refusal_text(kFirstDataGroup, 0, Refusal::kNoQuorum, session_.uses_tls);
+    return text.starts_with("MOVED ") ? std::string(connection_commands::kUsersNotLoadedError)
+                                      : text;
   }
 
-  Requests& requests_;
+  InFlightRequests& requests_;
   Session& session_;
   ServerControl& server_;
   AccessControl& access_;
   ReplicatedStore& store_;
   const Command* command_ = nullptr;
-  std::string reply_;  // error or HELP text for the last request; its buffer is reused
+  std::string refusal_reply_;  // error or HELP text for the last request; its buffer is reused
   // What the last checked request must wait for before it may run.
   WaitsFor waits_for_ = WaitsFor::kNothing;
-  PublishTimes pending_publish_times_;  // the stages at which pending requests may publish
+  PublishStages pending_publish_stages_;  // the stages at which pending requests may publish
 };
 
 }  // namespace seshat

@@ -32,7 +32,7 @@ namespace seshat {
 // Converts the records of a backup to the bytes that SYNC sends.
 class SyncRdbEncoder {
  public:
-  explicit SyncRdbEncoder(const backup::Info& info)
+  explicit SyncRdbEncoder(const backup::BackupInfo& info)
       : pending_output_("$EOF:" + eof_marker_ + "\r\n"),
         writer_(info, [this](std::string_view bytes) {
           pending_output_ += bytes;
@@ -42,7 +42,7 @@ class SyncRdbEncoder {
   SyncRdbEncoder& operator=(const SyncRdbEncoder&) = delete;
 
   // Converts `records` and returns the next bytes to send. Empty `records` end the file.
-  [[nodiscard]] Result<std::string> add(std::string_view records) {
+  [[nodiscard]] Result<std::string> encode_records(std::string_view records) {
     const bool is_end = records.empty();
     for (backup::Record record; !records.empty();) {
       if (backup::take_record(records, record) != backup::ParseStatus::kRecord) {
@@ -61,122 +61,128 @@ class SyncRdbEncoder {
   // The end-of-file marker. It is random so that no client can store it in a value, which would
   // make the file appear to end early.
   const std::string eof_marker_ = random_id();
-  std::string pending_output_;  // output that add() has not returned yet
+  std::string pending_output_;  // output that encode_records() has not returned yet
   backup::RdbWriter writer_;
 };
 
 // Executes SESHAT.BACKUP and SYNC for one connection.
-class BackupReplies {
+class BackupSession {
  public:
   // A callback that runs when a reply is complete, possibly synchronously. The caller must keep the
   // QueuedReply alive until the callback has run.
   using Done = std::function<void()>;
 
-  explicit BackupReplies(ReplicatedStore& store) : store_(store) {}
+  explicit BackupSession(ReplicatedStore& store) : store_(store) {}
 
   // Executes one subcommand of SESHAT.BACKUP.
-  void run(admin_commands::BackupStep step, QueuedReply& reply, const Done& done) {
+  void run_subcommand(admin_commands::BackupSubcommand step, QueuedReply& reply, const Done& done) {
     switch (step) {
-      case admin_commands::BackupStep::kBegin:
-        return begin(
+      case admin_commands::BackupSubcommand::kBegin:
+        return begin_backup(
             reply,
-            [this, &reply](const backup::Info& info) {
+            [this, &reply](const backup::BackupInfo& info) {
               resp::Writer writer = reply.writer();
-              admin_commands::reply_backup(info, writer, store_.has_sql());
+              admin_commands::write_backup_info(info, writer, store_.has_sql());
             },
             done);
-      case admin_commands::BackupStep::kRead:
-        return store_.backups().read(
+      case admin_commands::BackupSubcommand::kRead:
+        return store_.backups().read_next_records(
             backup_id_, [&reply, done](const Result<std::string>& records) {
               records ? reply.writer().bulk(*records) : reply.writer().error(records.error().text);
               done();
             });
-      case admin_commands::BackupStep::kUsers:
+      case admin_commands::BackupSubcommand::kUsers:
         store_.backups().include_users(backup_id_);
         reply.writer().simple_string("OK");
         return done();
-      case admin_commands::BackupStep::kDone:
+      case admin_commands::BackupSubcommand::kDone:
         return record_completed_backup(reply, done);
-      case admin_commands::BackupStep::kEnd:
-        end();
+      case admin_commands::BackupSubcommand::kEnd:
+        end_backup();
         reply.writer().simple_string("OK");
         return done();
     }
   }
 
   // Starts a backup for SYNC. On success, `reply` stays empty, and the caller must call send_next_rdb_chunk()
-  // for as long as is_syncing() returns true.
-  void sync(QueuedReply& reply, const Done& done) {
-    begin(
+  // for as long as is_sending_rdb() returns true.
+  void begin_rdb_transfer(QueuedReply& reply, const Done& done) {
+    begin_backup(
         reply,
-        [this](const backup::Info& info) { sync_file_ = std::make_unique<SyncRdbEncoder>(info); },
+        [this](const backup::BackupInfo& info) {
+          rdb_encoder_ = std::make_unique<SyncRdbEncoder>(info);
+        },
         done);
   }
   // Returns whether the SYNC command is sending an RDB file to the client.
-  [[nodiscard]] bool is_syncing() const { return sync_file_ != nullptr; }
+  [[nodiscard]] bool is_sending_rdb() const { return rdb_encoder_ != nullptr; }
   // Puts the next bytes of the RDB file into `reply`. After an error, the file ends without its
   // end-of-file marker, so that the client notices.
   void send_next_rdb_chunk(QueuedReply& reply, const Done& done) {
-    store_.backups().read(backup_id_, [this, &reply, done](const Result<std::string>& records) {
-      Result<std::string> bytes = records ? sync_file_->add(*records) : records.error();
-      if (!bytes || records->empty()) {
-        end();
-        sync_file_.reset();
-      }
-      if (bytes) reply.reply = *std::move(bytes);
-      done();
-    });
+    store_.backups().read_next_records(
+        backup_id_, [this, &reply, done](const Result<std::string>& records) {
+          Result<std::string> bytes =
+              records ? rdb_encoder_->encode_records(*records) : records.error();
+          if (!bytes || records->empty()) {
+            end_backup();
+            rdb_encoder_.reset();
+          }
+          if (bytes) reply.reply = *std::move(bytes);
+          done();
+        });
   }
 
   // Ends the backup because the connection has closed.
   void close() {
     is_connection_closed_ = true;
-    end();
+    end_backup();
   }
 
  private:
-  using BeginCallback = std::function<void(const backup::Info&)>;
+  using BeginCallback = std::function<void(const backup::BackupInfo&)>;
 
   // Ends the connection's current backup and starts a new one. Calls `on_begin` on success, or
   // writes an error to `reply`. Then calls `done`.
-  void begin(QueuedReply& reply, const BeginCallback& on_begin, const Done& done) {
-    end();
-    store_.backups().begin([this, &reply, on_begin, done](const Result<BackupStart>& start) {
-      if (start) {
-        end();  // another request may have begun a backup in the meantime
-        backup_id_ = start->id;
-        backup_taken_at_ms_ = start->info.taken_at_ms;
-        on_begin(start->info);
-      } else {
-        reply.writer().error(start.error().text);
-      }
-      if (is_connection_closed_) end();
-      done();
-    });
+  void begin_backup(QueuedReply& reply, const BeginCallback& on_begin, const Done& done) {
+    end_backup();
+    store_.backups().begin_backup(
+        [this, &reply, on_begin, done](const Result<StartedBackup>& start) {
+          if (start) {
+            end_backup();  // another request may have begun a backup in the meantime
+            backup_id_ = start->id;
+            backup_taken_at_ms_ = start->info.taken_at_ms;
+            on_begin(start->info);
+          } else {
+            reply.writer().error(start.error().text);
+          }
+          if (is_connection_closed_) end_backup();
+          done();
+        });
   }
   // Ends this connection's backup. Since cluster version 1.1, also records its time in the cluster.
   void record_completed_backup(QueuedReply& reply, const Done& done) {
     const auto answer = [&reply, done](const CallReply& noted) {
       resp::Writer writer = reply.writer();
-      admin_commands::write_call_reply(noted, writer);
+      admin_commands::write_admin_reply(noted, writer);
       done();
     };
     if (backup_taken_at_ms_ == 0)
       return answer({CallStatus::kRefused, "this connection has begun no backup"});
-    end();
+    end_backup();
     if (store_.cluster_version() < ClusterVersion::k1_1) return answer({CallStatus::kAccepted});
-    store_.administer(
-        {.action = AdminAction::kNoteBackup, .node = {}, .backup_ms = backup_taken_at_ms_}, answer);
+    store_.send_admin_request(
+        {.action = AdminAction::kRecordBackup, .node = {}, .backup_ms = backup_taken_at_ms_},
+        answer);
   }
 
   // Ends this connection's current backup, if there is one.
-  void end() {
-    if (backup_id_ != 0) store_.backups().end(std::exchange(backup_id_, 0));
+  void end_backup() {
+    if (backup_id_ != 0) store_.backups().end_backup(std::exchange(backup_id_, 0));
   }
 
   ReplicatedStore& store_;
-  std::uint64_t backup_id_ = 0;                // id of the current backup; 0: there is none
-  std::unique_ptr<SyncRdbEncoder> sync_file_;  // null unless SYNC is sending a file
+  std::uint64_t backup_id_ = 0;                  // id of the current backup; 0: there is none
+  std::unique_ptr<SyncRdbEncoder> rdb_encoder_;  // null unless SYNC is sending a file
   std::uint64_t backup_taken_at_ms_ = 0;
   bool is_connection_closed_ = false;
 };

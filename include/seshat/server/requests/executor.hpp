@@ -43,35 +43,36 @@ namespace seshat {
 
 // An ACL SETUSER or ACL DELUSER request. Later requests of the connection wait for it, because they
 // may log in as the changed user.
-class AclChangeRequest final : public LoggedRequest {
+class AclChangeRequest final : public ReplicatedRequest {
  public:
-  AclChangeRequest(Requests& connection_requests, const Command* request_command)
-      : LoggedRequest(connection_requests, request_command) {
+  AclChangeRequest(InFlightRequests& connection_requests, const Command* request_command)
+      : ReplicatedRequest(connection_requests, request_command) {
     ++requests.session_changes_in_flight;
   }
 
   // Finishes the request, now that this node has applied the ACL change.
-  void readable() override { reload_users_and_finish(); }
-  void failed(Refusal refusal) override {
-    is_applied_on_leader_ ? reload_users_and_finish() : LoggedRequest::failed(refusal);
+  void on_readable() override { reload_users_and_finish(); }
+  void on_failed(Refusal refusal) override {
+    is_applied_on_leader_ ? reload_users_and_finish() : ReplicatedRequest::on_failed(refusal);
   }
   void on_finish() override {
     --requests.session_changes_in_flight;
-    LoggedRequest::on_finish();
+    ReplicatedRequest::on_finish();
   }
 
  private:
   // Writes the reply. If the change was forwarded to the leader, delays the reply until this node
   // has applied it too, so that the client can use the change at once.
-  void answer(const Outcome& outcome) override {
+  void finish_with_outcome(const Outcome& outcome) override {
     resp::Writer to = writer();
     kv::reply_outcome(outcome, command, to);
-    if (mark.forwarded_id == 0) return reload_users_and_finish();
+    if (write_ticket.forwarded_id == 0) return reload_users_and_finish();
     is_applied_on_leader_ = true;
-    requests.host.store().read(route.group, requests.last_write(route.group), true, *this);
+    requests.host.store().notify_when_readable(route.group, requests.last_write(route.group), true,
+                                               *this);
   }
   void reload_users_and_finish() {
-    requests.host.renew_users();
+    requests.host.reload_acl_users();
     requests.finish(*this);
   }
 
@@ -81,7 +82,8 @@ class AclChangeRequest final : public LoggedRequest {
 // Executes the validated requests of one client connection.
 class Executor {
  public:
-  explicit Executor(Requests& requests) : requests_(requests), backups_(requests.host.store()) {
+  explicit Executor(InFlightRequests& requests)
+      : requests_(requests), backup_session_(requests.host.store()) {
     requests.rerun_as_multi_shard = [this](Request& replaced, Args args) {
       run_multi_shard(*replaced.command, args, &replaced);
     };
@@ -96,10 +98,10 @@ class Executor {
     if (command.first_version != ClusterVersion::k1_0 &&
         command.first_version > requests_.host.store().cluster_version())
       return refuse(args, "-" + command_too_new_error(command) + "\r\n");
-    if (session.queues(command)) return transactions_.queue(command, args);
-    if (requests_.host.control().monitor.is_on()) show_to_monitors(command, args);
-    if (may_be_audited(command))
-      audit(requests_.host.control(), session, session.database, command, args);
+    if (session.should_queue(command)) return transaction_executor_.queue_command(command, args);
+    if (requests_.host.control().monitor.has_watchers()) show_to_monitors(command, args);
+    if (is_audit_candidate(command))
+      log_if_audited(requests_.host.control(), session, session.database, command, args);
     switch (command.kind) {
       case CommandKind::kRead:
       case CommandKind::kScan:
@@ -110,26 +112,27 @@ class Executor {
       case CommandKind::kAdmin:
         return run_admin(command, args);
       case CommandKind::kSql:
-        return run_sql(command, args);
+        return run_sql_admin(command, args);
       case CommandKind::kChangeUsers:
-        return change_users(command, args);
+        return run_acl_change(command, args);
       case CommandKind::kExec:
-        if (!session.transaction.has_work()) break;
+        if (!session.transaction.has_work_for_exec()) break;
         audit_transaction();
-        return transactions_.run(command);
+        return transaction_executor_.run_exec(command);
       case CommandKind::kBackup:
-        if (const auto step = admin_commands::backup_step(args)) return run_backup(command, *step);
+        if (const auto step = admin_commands::parse_backup_subcommand(args))
+          return run_backup(command, *step);
         break;
       case CommandKind::kSync:
-        if (session.wants_rdb_only) return run_sync(command);
+        if (session.wants_rdb_only) return run_sync_command(command);
         break;
       case CommandKind::kCountSubscribers:
-        if (pubsub_commands::is_subscriber_count_query(args) && requests_.forwards()) {
-          return count_subscribers(command, args);
+        if (pubsub_commands::is_subscriber_count_query(args) && requests_.should_forward()) {
+          return run_pubsub_query(command, args);
         }
         break;
       case CommandKind::kLocal:
-        if (command.has(kSubscribes) && command.keys.first != 0 &&
+        if (command.has_flag(kSubscribes) && command.keys.first != 0 &&
             is_channel_on_other_node(requests_.host.store(), session, args[1])) {
           const Slot slot = slot_of(args[1]);
           return requests_.reply_error(requests_.refusal_text(
@@ -146,37 +149,37 @@ class Executor {
   void refuse(Args args, std::string_view reply) {
     TransactionQueue& transaction = requests_.session.transaction;
     if (reply.starts_with('-')) {  // `reply` is an error rather than HELP text
-      transaction.mark_broken();
+      transaction.mark_for_abort();
       ServerStats& stats = requests_.host.control().stats;
-      stats.count_error(reply.substr(1));
-      const Command* refused = named_command(args);
-      stats.count_refused(refused == nullptr ? std::string_view() : refused->name);
+      stats.record_error(reply.substr(1));
+      const Command* refused = lookup_command(args);
+      stats.record_refused_request(refused == nullptr ? std::string_view() : refused->name);
       if (refused != nullptr)
         requests_.host.control().record_limit_error(requests_.session, refused->name, reply);
     }
     if (reply.empty() || !equals_ignoring_case(args[0], "exec")) {
       return requests_.reply_at_once([&](std::string& out) { out += reply; });
     }
-    transaction.end();
+    transaction.end_transaction();
     reply.remove_prefix(reply.starts_with("-ERR ") ? 5 : 1);
     reply.remove_suffix(2);
     requests_.reply_error("EXECABORT Transaction discarded because of: " + std::string(reply));
   }
-  // Returns whether SYNC is sending an RDB file. During the transfer, call continue_sync() whenever
+  // Returns whether SYNC is sending an RDB file. During the transfer, call send_next_rdb_chunk() whenever
   // all replies are complete and the output buffer has room. The connection is closed when the file
   // has been sent.
-  [[nodiscard]] bool is_syncing() const { return backups_.is_syncing(); }
-  void continue_sync() {
+  [[nodiscard]] bool is_sending_rdb() const { return backup_session_.is_sending_rdb(); }
+  void send_next_rdb_chunk() {
     Request& request = requests_.add(nullptr, requests_.host.limits().max_value_size_bytes);
-    backups_.send_next_rdb_chunk(request, [this, &request] {
-      if (!backups_.is_syncing()) requests_.session.close_after_reply = true;
+    backup_session_.send_next_rdb_chunk(request, [this, &request] {
+      if (!backup_session_.is_sending_rdb()) requests_.session.close_after_reply = true;
       requests_.finish(request);
     });
   }
   // Handles the client's disconnect. Requests in flight finish without replies.
-  void disconnected() {
-    backups_.close();
-    requests_.disconnected();
+  void on_disconnect() {
+    backup_session_.close();
+    requests_.on_disconnect();
   }
 
  private:
@@ -187,12 +190,12 @@ class Executor {
     const Session& session = requests_.session;
     std::uint32_t database = session.database;
     const auto show_one = [&](const Command& shown, Args words) {
-      if (!shown.has(kAdmin))
-        server.monitor.show(server.wall_us(), session.address, words, database);
+      if (!shown.has_flag(kAdmin))
+        server.monitor.record_request(server.wall_us(), session.address, words, database);
     };
-    if (command.kind == CommandKind::kExec && session.transaction.has_work()) {
+    if (command.kind == CommandKind::kExec && session.transaction.has_work_for_exec()) {
       for (const auto& [queued, words] : session.transaction.commands()) {
-        if (queued->has(kSelectsDatabase))
+        if (queued->has_flag(kSelectsDatabase))
           database = connection_commands::selectable_database(session, words[1]).value_or(database);
         show_one(*queued, std::vector<std::string_view>(words.begin(), words.end()));
       }
@@ -205,11 +208,11 @@ class Executor {
     const Session& session = requests_.session;
     std::uint32_t database = session.database;
     for (const auto& [queued, words] : session.transaction.commands()) {
-      if (queued->has(kSelectsDatabase))
+      if (queued->has_flag(kSelectsDatabase))
         database = connection_commands::selectable_database(session, words[1]).value_or(database);
-      if (!may_be_audited(*queued) || queued->keys.numkeys_at != 0) continue;
-      audit(requests_.host.control(), session, database, *queued,
-            std::vector<std::string_view>(words.begin(), words.end()));
+      if (!is_audit_candidate(*queued) || queued->keys.numkeys_at != 0) continue;
+      log_if_audited(requests_.host.control(), session, database, *queued,
+                     std::vector<std::string_view>(words.begin(), words.end()));
     }
   }
 
@@ -218,39 +221,42 @@ class Executor {
     const auto run = [&](std::string& out) {
       command.local(LocalCall{command, args, requests_.session, requests_.host.control(), out});
     };
-    requests_.reply_at_once(run, command.has(kRepliesWithPush));
+    requests_.reply_at_once(run, command.has_flag(kRepliesWithPush));
   }
   void run_read(const Command& command, Args args) {
     if (Router::is_for_all_shards(requests_.routing, command, requests_.session.database))
       return run_multi_shard(command, args);
-    if (command.kind == CommandKind::kWatch && !reads_.check_watch_allowed(args.size() - 1)) return;
+    if (command.kind == CommandKind::kWatch && !read_executor_.check_watch_allowed(args.size() - 1))
+      return;
     const std::optional<Route> to = requests_.route(command, args);
-    if (to) to->groups != 0 ? run_multi_shard(command, args) : reads_.run(command, args, *to);
+    if (to)
+      to->group_mask != 0 ? run_multi_shard(command, args) : read_executor_.run(command, args, *to);
   }
   void run_write(const Command& command, Args args) {
     if (const Command* reads = kv::read_only_variant(command, args)) return run_read(*reads, args);
-    if (!command.has(kWrite) && command.has(kAdmin) && requests_.session.permissions != nullptr) {
+    if (!command.has_flag(kWrite) && command.has_flag(kAdmin) &&
+        requests_.session.permissions != nullptr) {
       return requests_.reply_error(
           "NOPERM this command runs others, so its user needs all permissions: ~* &* +@all");
     }
-    if (command.has(kAdmin) && command.reach == Reach::kSlot && !args[4].empty() &&
-        args[3].empty() && is_moving(requests_.routing.map())) {
+    if (command.has_flag(kAdmin) && command.access_scope == AccessScope::kSlot &&
+        !args[4].empty() && args[3].empty() && has_pending_key_moves(requests_.routing.map())) {
       return requests_.reply_error(
           "ERR an import can't begin while keys move to other shards; see seshat shards");
     }
     const bool has_parts =
         Router::is_for_all_shards(requests_.routing, command, requests_.session.database);
-    const std::optional<Route> to = has_parts
-                                        ? Router::atomic_route(requests_.host.store(), command)
-                                        : requests_.route(command, args);
+    const std::optional<Route> to =
+        has_parts ? Router::atomic_broadcast_route(requests_.host.store(), command)
+                  : requests_.route(command, args);
     if (!to && !has_parts) return;
     const auto is_full = [this](GroupId group) {
-      return requests_.host.store().disk_is_full(group);
+      return requests_.host.store().is_disk_full(group);
     };
-    if (command.has(kDenyOom) &&
-        (to ? to->any_group(is_full)
+    if (command.has_flag(kDenyOom) &&
+        (to ? to->any_group_matches(is_full)
             : std::ranges::any_of(requests_.routing.data_groups(), is_full))) {
-      return requests_.reply_error(kDiskFull);
+      return requests_.reply_error(kDiskFullError);
     }
     const std::string problem =
         kv::check_write(command, args, requests_.host.limits(), requests_.session.database, true);
@@ -258,70 +264,72 @@ class Executor {
       return requests_.reply_at_once([&](std::string& out) { out += problem; });
     }
     if (!to) return run_multi_shard(command, args);
-    propose(command, args, *to);
+    run_routed_write(command, args, *to);
   }
   // Runs a write command or a script.
-  void propose(const Command& command, Args args, const Route& to) {
-    command.has(kScripting) ? transactions_.run_script(command, args, to)
-                            : writes_.run(command, args, to);
+  void run_routed_write(const Command& command, Args args, const Route& to) {
+    command.has_flag(kScripting) ? transaction_executor_.run_script(command, args, to)
+                                 : write_executor_.run(command, args, to);
   }
   // Runs a command that spans several shards. If `replaced` is set, the command runs in place of
   // that request and gives it the reply.
   void run_multi_shard(const Command& command, Args args, Request* replaced = nullptr) {
     const auto run_part = [this](const Command& part_command, Args words, const Route& to) {
-      part_command.is_read() ? reads_.run(part_command, words, to)
-                             : propose(part_command, words, to);
+      part_command.is_read() ? read_executor_.run(part_command, words, to)
+                             : run_routed_write(part_command, words, to);
     };
-    requests_.add<MultiShardRequest>(&command, TransactionQueue::size_of(args), 0, run_part)
+    requests_
+        .add<MultiShardRequest>(&command, TransactionQueue::command_size_bytes(args), 0, run_part)
         .begin(args, replaced);
   }
   // Answers a PUBSUB query with the totals of all nodes, for a client that sees the cluster as one
   // server.
-  void count_subscribers(const Command& command, Args args) {
-    Request& request = requests_.add(&command, TransactionQueue::size_of(args));
+  void run_pubsub_query(const Command& command, Args args) {
+    Request& request = requests_.add(&command, TransactionQueue::command_size_bytes(args));
     request.args.assign(args.begin(), args.end());
     std::string rpc;
     resp::append_command(rpc, args);
     requests_.host.control().query_other_nodes(rpc, [&request](const auto& answers) {
       const std::vector<std::string_view> words(request.args.begin(), request.args.end());
       const Subscriptions& subscriptions = request.requests.host.control().subscriptions;
-      pubsub_commands::reply_counts(words, pubsub_commands::count(subscriptions, words), answers,
-                                    request.writer());
+      pubsub_commands::reply_subscriber_counts(
+          words, pubsub_commands::count_local_subscribers(subscriptions, words), answers,
+          request.writer());
       request.requests.finish(request);
     });
   }
   // Executes a cluster administration command. The reply callback may run synchronously, or long
   // after the client has disconnected.
   void run_admin(const Command& command, Args args) {
-    if (const auto denied = admin_commands::denial(command, requests_.session)) {
+    if (const auto denied = admin_commands::admin_access_error(command, requests_.session)) {
       return requests_.reply_error(*denied);
     }
     AdminRequest admin_request;
     if (const auto problem = command.admin(args, admin_request))
       return requests_.reply_error(*problem);
     if (admin_request.keys && !admin_request.keys->databases.empty() &&
-        admin_request.keys->databases[0] >= requests_.session.databases)
+        admin_request.keys->databases[0] >= requests_.session.database_count)
       return requests_.reply_error("ERR there is no such database; see client.databases");
-    Request& request = requests_.add(&command, TransactionQueue::size_of(args));
-    requests_.host.store().administer(admin_request, [&request](const CallReply& reply) {
+    Request& request = requests_.add(&command, TransactionQueue::command_size_bytes(args));
+    requests_.host.store().send_admin_request(admin_request, [&request](const CallReply& reply) {
       resp::Writer writer = request.writer();
-      admin_commands::write_call_reply(reply, writer);
+      admin_commands::write_admin_reply(reply, writer);
       request.requests.finish(request);
     });
   }
   // Executes SESHAT.SQL, the command that administers PostgreSQL.
-  void run_sql(const Command& command, Args args) {
-    if (const auto denied = admin_commands::denial(command, requests_.session)) {
+  void run_sql_admin(const Command& command, Args args) {
+    if (const auto denied = admin_commands::admin_access_error(command, requests_.session)) {
       return requests_.reply_error(*denied);
     }
-    Request& request = requests_.add(&command, TransactionQueue::size_of(args));
+    Request& request = requests_.add(&command, TransactionQueue::command_size_bytes(args));
     requests_.host.control().administer_sql(args.subspan(1), [&request](const std::string& reply) {
       resp::Writer writer = request.writer();
       kv::reply_resp3(reply, nullptr, writer);
       request.requests.finish(request);
     });
   }
-  void change_users(const Command& command, Args args) {
+  void run_acl_change(const Command& command, Args args) {
     const Users& users = requests_.host.control().access.users;
     std::vector<std::string> arguments;
     const std::string problem =
@@ -330,29 +338,30 @@ class Executor {
     Operation operation;
     operation.type = OperationType::kUsers;
     operation.arguments.assign(arguments.begin(), arguments.end());
-    auto& request = requests_.add<AclChangeRequest>(&command, TransactionQueue::size_of(args));
-    request.route = {
-        .group = kFirstDataGroup,
-        .is_forwarded = !requests_.routing.has_one_owner() || requests_.session.is_forwarded,
-        .routing_epoch = requests_.routing.routing_epoch()};
+    auto& request =
+        requests_.add<AclChangeRequest>(&command, TransactionQueue::command_size_bytes(args));
+    request.route = {.group = kFirstDataGroup,
+                     .is_forwarded = !requests_.routing.is_unsharded_cluster() ||
+                                     requests_.session.wants_forwarding,
+                     .routing_epoch = requests_.routing.routing_epoch()};
     request.propose(std::move(operation));
   }
   // Executes one step of a backup, such as SESHAT.BACKUP BEGIN or READ.
-  void run_backup(const Command& command, admin_commands::BackupStep step) {
+  void run_backup(const Command& command, admin_commands::BackupSubcommand step) {
     Request& request = requests_.add(&command, requests_.host.limits().max_value_size_bytes);
-    backups_.run(step, request, [this, &request] { requests_.finish(request); });
+    backup_session_.run_subcommand(step, request, [this, &request] { requests_.finish(request); });
   }
   // Executes the Redis command SYNC, which sends the client an RDB file.
-  void run_sync(const Command& command) {
+  void run_sync_command(const Command& command) {
     Request& request = requests_.add(&command, 0);
-    backups_.sync(request, [this, &request] { requests_.finish(request); });
+    backup_session_.begin_rdb_transfer(request, [this, &request] { requests_.finish(request); });
   }
 
-  Requests& requests_;
-  Reads reads_{requests_};
-  Writes writes_{requests_, reads_};
-  Transactions transactions_{requests_, reads_};
-  BackupReplies backups_;
+  InFlightRequests& requests_;
+  ReadExecutor read_executor_{requests_};
+  WriteExecutor write_executor_{requests_, read_executor_};
+  TransactionExecutor transaction_executor_{requests_, read_executor_};
+  BackupSession backup_session_;
 };
 
 }  // namespace seshat

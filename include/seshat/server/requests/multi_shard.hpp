@@ -8,7 +8,7 @@
 // or has changed, the values are those of a moment between both rounds. Otherwise they lock the keys.
 //
 // Writes such as MSET do not come here; they are transactions (node/coordinator.hpp). The exceptions
-// are writes for all shards without a Router::atomic_route(). If one of them fails in some shards,
+// are writes for all shards without a Router::atomic_broadcast_route(). If one of them fails in some shards,
 // its outcome is unknown.
 //
 // Threads: the event loop.
@@ -40,14 +40,15 @@
 namespace seshat {
 
 // A request that is split into one sub-request per shard. It merges the replies of the shards.
-class MultiShardRequest final : public Request, private RequestPart {
+class MultiShardRequest final : public Request, private SubRequestReceiver {
  public:
   // A callback that starts the sub-request for one shard. The callback must add exactly one request
   // to the reply queue.
-  using RunPart = std::function<void(const Command& command, Args args, const Route& route)>;
+  using RunSubRequest = std::function<void(const Command& command, Args args, const Route& route)>;
 
-  MultiShardRequest(Requests& connection_requests, const Command* request_command, RunPart run_part)
-      : Request(connection_requests, request_command), run_part_(std::move(run_part)) {
+  MultiShardRequest(InFlightRequests& connection_requests, const Command* request_command,
+                    RunSubRequest run_part)
+      : Request(connection_requests, request_command), run_sub_request_(std::move(run_part)) {
     if (is_read()) ++requests.reads_in_flight;
     if (is_watch()) ++requests.watches_in_flight;
   }
@@ -59,32 +60,33 @@ class MultiShardRequest final : public Request, private RequestPart {
 
   // ---- Request
   void restart() override {
-    if (!runs_alone()) return wait_for(WaitReason::kEarlierRequest);
+    if (!is_retried_alone()) return retry_later_or_refuse(WaitReason::kEarlierRequest);
     run();
   }
-  void done(const Outcome& outcome) override {
+  void on_done(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kTooLarge) fits_in_log_entry_ = false;
-    finish_logged_read(*this, outcome);
+    finish_read_through_log(*this, outcome);
   }
-  void failed(Refusal refusal) override {
+  void on_failed(Refusal refusal) override {
     const bool is_transient = refusal == Refusal::kRetry || refusal == Refusal::kNotLeader ||
                               refusal == Refusal::kUnknown;
     if (!is_transient) return refuse(refusal);
-    wait_for(WaitReason::kGuard);
+    retry_later_or_refuse(WaitReason::kKeyLockedOrMoved);
   }
   void on_finish() override {
     if (is_read()) --requests.reads_in_flight;
     if (is_watch()) --requests.watches_in_flight;
-    if (is_watch() && !reply.starts_with('+')) requests.session.transaction.fail_watch();
+    if (is_watch() && !reply.starts_with('+')) requests.session.transaction.mark_watch_failed();
   }
 
  private:
   // The sub-request that one shard executes.
-  struct Part final : RequestPart {
-    Part(MultiShardRequest& parent, GroupId part_group) : request(parent), group(part_group) {}
+  struct SubRequest final : SubRequestReceiver {
+    SubRequest(MultiShardRequest& parent, GroupId part_group)
+        : request(parent), group(part_group) {}
     [[nodiscard]] Request& parent_request() const override { return request; }
 
-    void done(std::string part_reply, std::optional<Refusal> part_refusal) override {
+    void on_reply(std::string part_reply, std::optional<Refusal> part_refusal) override {
       refusal = part_refusal;
       request.record_shard_reply(*this, std::move(part_reply));
     }
@@ -98,36 +100,39 @@ class MultiShardRequest final : public Request, private RequestPart {
 
   [[nodiscard]] const RoutingTable& routing() const { return requests.routing; }
 
-  // ---- RequestPart, for the request that this one replaces
+  // ---- SubRequestReceiver, for the request that this one replaces
   [[nodiscard]] Request& parent_request() const override { return *replaced_request_; }
-  [[nodiscard]] bool may_be_queued() const override { return true; }
-  void done(std::string part_reply, std::optional<Refusal> refusal) override {
+  [[nodiscard]] bool can_wait_for_retry() const override { return true; }
+  void on_reply(std::string part_reply, std::optional<Refusal> refusal) override {
     replaced_request_->reply = std::move(part_reply);
-    replaced_request_->refused = refusal;
+    replaced_request_->refusal_reason = refusal;
     requests.finish(*replaced_request_);
   }
 
   [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
   // Returns whether each shard must also return a version of the keys that it reads, so that
   // concurrent changes can be detected (kv/shards/versioned_read.hpp).
-  [[nodiscard]] bool is_versioned_read() const { return command->reach == Reach::kEachKey; }
+  [[nodiscard]] bool is_versioned_read() const {
+    return command->access_scope == AccessScope::kEachKey;
+  }
   // Splits the command by shard, using the current shard map, and runs the sub-requests.
   void run();
   // Starts the sub-request for each shard.
-  void run_parts();
+  void run_sub_requests();
   // ---- Dividing
 
   // Returns whether the request covers only the shards that this node leads. This applies to
   // database-wide reads by Redis Cluster clients, which query every master. Writes go to all
   // shards, because the client could miss a shard whose leader is changing.
-  [[nodiscard]] bool covers_only_shards_led_here() const {
-    return command->reach == Reach::kDatabase && command->is_read() && !requests.forwards();
+  [[nodiscard]] bool is_limited_to_led_shards() const {
+    return command->access_scope == AccessScope::kDatabase && command->is_read() &&
+           !requests.should_forward();
   }
   // Returns a shard without a known leader, if there is one and the command covers only the shards
   // that this node leads. Otherwise returns nullopt.
-  [[nodiscard]] std::optional<GroupId> shard_without_master() const {
+  [[nodiscard]] std::optional<GroupId> find_leaderless_shard() const {
     for (const GroupId shard : routing().shards()) {
-      if (covers_only_shards_led_here() && !requests.host.store().leads(shard).has_value())
+      if (is_limited_to_led_shards() && !requests.host.store().is_leader_of(shard).has_value())
         return shard;
     }
     return std::nullopt;
@@ -141,23 +146,23 @@ class MultiShardRequest final : public Request, private RequestPart {
   void clamp_scan_to_slot_range();
 
   // ---- Merging
-  void record_shard_reply(Part& part, std::string part_reply);
+  void record_shard_reply(SubRequest& part, std::string part_reply);
   // Counts one shard's sub-request as finished. After the last one, merges the replies or handles
   // the most severe refusal.
-  void count_finished_part();
+  void on_sub_request_done();
   // Queues the whole request for a retry, or fails it, after a shard has refused a sub-request.
   // `worst` is the sub-request with the most severe refusal.
-  void end_after_refusal(const Part& worst);
+  void retry_or_refuse(const SubRequest& worst);
   // Checks that no shard has changed between the two rounds of a multi-shard read.
-  void compare_versions();
+  void continue_versioned_read();
   // Merges the replies of all shards, and finishes the request.
-  void merge(SplitCommand::Replies replies);
+  void merge_and_finish(SplitCommand::Replies replies);
 
-  const RunPart run_part_;
+  const RunSubRequest run_sub_request_;
   // The original request, if this one took over because the keys now span several shards.
   Request* replaced_request_ = nullptr;
   // The sub-requests, one for each shard that the request uses.
-  std::deque<Part> parts_;
+  std::deque<SubRequest> sub_requests_;
   std::optional<SplitCommand> split_command_;
   std::map<GroupId, std::string>
       first_round_replies_;  // each shard's first reply, for a command that reads twice
@@ -166,7 +171,7 @@ class MultiShardRequest final : public Request, private RequestPart {
   bool fits_in_log_entry_ = true;
   std::map<GroupId, KeySet>
       written_shards_;  // shards that have executed the write, and the keys they owned
-  std::size_t unfinished_parts_ = 0;
+  std::size_t pending_sub_request_count_ = 0;
   std::size_t reply_bytes_ = 0;         // total size of the shards' replies
   KeyUnit scan_end_slot_ = kSlotCount;  // first slot after the range that SCAN is reading
 };
@@ -181,56 +186,56 @@ inline void MultiShardRequest::begin(Args words, Request* replaced) {
     replaced_request_ = replaced;
 
     protocol = replaced->protocol;
-    part = this;
+    reply_receiver = this;
   }
   if (command->is_write()) requests.delay_later_requests(*this);
-  if (command->is_write() && replaced == nullptr && !requests.is_first(*this))
-    return wait_for(WaitReason::kEarlierRequest);
+  if (command->is_write() && replaced == nullptr && !requests.is_oldest_in_flight(*this))
+    return retry_later_or_refuse(WaitReason::kEarlierRequest);
   run();
 }
 
 inline void MultiShardRequest::run() {
   route = {.group = kSystemGroup, .is_forwarded = true, .routing_epoch = routing().routing_epoch()};
-  parts_.clear();
+  sub_requests_.clear();
   first_round_replies_.clear();
-  if (const auto shard = shard_without_master()) {
+  if (const auto shard = find_leaderless_shard()) {
     route.group = *shard;
-    if (!requests.enqueue(*this, WaitReason::kLeader)) refuse(Refusal::kNoQuorum);
+    if (!requests.try_queue_for_retry(*this, WaitReason::kLeader)) refuse(Refusal::kNoQuorum);
     return;
   }
   const auto words = [this] { return std::vector<std::string_view>(args.begin(), args.end()); };
-  if (key_scope::is_divisible(*command)) {
+  if (key_scope::can_split_by_shard(*command)) {
     split_command_.emplace(*command, words(), routing());
   } else {
     const std::vector<GroupId> groups =
-        command->merge == ReplyMerge::kCursor ? choose_shard_to_scan() : remaining_groups();
+        command->merge == ReplyMergePolicy::kCursor ? choose_shard_to_scan() : remaining_groups();
     split_command_.emplace(*command, words(), groups);
   }
-  for (const auto& [group, part_words] : split_command_->parts()) {
-    Part& added = parts_.emplace_back(*this, group);
-    if (command->is_write()) added.keys = routing().find(group)->keys();
-    route.groups |= std::uint64_t{1} << group.value;
+  for (const auto& [group, part_words] : split_command_->commands_by_shard()) {
+    SubRequest& added = sub_requests_.emplace_back(*this, group);
+    if (command->is_write()) added.keys = routing().find_group(group)->keys();
+    route.group_mask |= std::uint64_t{1} << group.value;
   }
-  run_parts();
+  run_sub_requests();
 }
 
-inline void MultiShardRequest::run_parts() {
+inline void MultiShardRequest::run_sub_requests() {
   reply_bytes_ = 0;
   // The extra 1 keeps the request from finishing before all sub-requests have been started.
-  unfinished_parts_ = parts_.size() + 1;
-  for (Part& each : parts_) {
-    const SplitCommand::Words& part_words = split_command_->parts().at(each.group);
+  pending_sub_request_count_ = sub_requests_.size() + 1;
+  for (SubRequest& each : sub_requests_) {
+    const SplitCommand::Words& part_words = split_command_->commands_by_shard().at(each.group);
     std::vector<std::string_view> words(part_words.begin(), part_words.end());
-    const Slot slot = key_scope::is_divisible(*command) ? slot_of(words[1]) : 0;
+    const Slot slot = key_scope::can_split_by_shard(*command) ? slot_of(words[1]) : 0;
     // A versioned read runs twice. The second round needs only the version of the keys, so clear
     // the command name.
     if (!first_round_replies_.empty()) words[0] = "";
     if (is_versioned_read()) words.insert(words.begin(), versioned_read::kCommand.name);
     requests.begin_sub_request(each);
-    run_part_(is_versioned_read() ? versioned_read::kCommand : *command, words,
-              {each.group, slot, 0, {KeyScope::Kind::kNone}, true, route.routing_epoch});
+    run_sub_request_(is_versioned_read() ? versioned_read::kCommand : *command, words,
+                     {each.group, slot, 0, {KeyScope::Kind::kNone}, true, route.routing_epoch});
   }
-  count_finished_part();
+  on_sub_request_done();
 }
 
 // ---- Dividing -----------------------------------------------------------------------------------
@@ -241,8 +246,8 @@ inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
   std::vector<GroupId> groups = broadcast_groups();
   std::erase_if(groups, [this](GroupId group) {
     return written_shards_.contains(group) &&
-           (command->has(kScripting) ||
-            (routing().find(group)->keys() - written_shards_.at(group)).empty());
+           (command->has_flag(kScripting) ||
+            (routing().find_group(group)->keys() - written_shards_.at(group)).empty());
   });
   if (groups.empty() && command->is_write()) groups.push_back(kFirstDataGroup);
   return groups;
@@ -254,14 +259,14 @@ inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
 inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   if (command->group == "scripting") return routing().data_groups();
   std::vector<GroupId> shards = routing().shards();
-  if (!covers_only_shards_led_here()) return shards;
+  if (!is_limited_to_led_shards()) return shards;
   const ReplicatedStore& store = requests.host.store();
   const std::uint64_t slot_map_age_ms =
       requests.host.control().now_ms() -
       std::max(requests.session.connected_at_ms, requests.session.topology_sent_at_ms);
   std::erase_if(shards, [&](GroupId shard) {
-    return store.leads(shard) != true &&
-           !(command->merge == ReplyMerge::kCursor && store.was_master(shard, slot_map_age_ms));
+    return store.is_leader_of(shard) != true && !(command->merge == ReplyMergePolicy::kCursor &&
+                                                  store.was_master_within(shard, slot_map_age_ms));
   });
   return shards;
 }
@@ -272,21 +277,21 @@ inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
 inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
   const std::optional<std::uint64_t> number = parse_number<std::uint64_t>(args[1]);
   const std::uint64_t at =
-      key_commands::decode_cursor(number.value_or(0)).position >> key_commands::kHashBits;
+      key_commands::decode_cursor(number.value_or(0)).position >> key_commands::kKeyHashBits;
   const std::optional<Slot> slot =
       number == 0U ? next_slot_to_scan(0)
                    : static_cast<Slot>(std::min<std::uint64_t>(at, kSlotCount - 1));
   if (!slot) return {};
   if (number == 0U) args[1] = std::to_string(key_commands::cursor_at_slot(*slot));
   const GroupId shard = routing().shard_of(0, *slot);
-  scan_end_slot_ = KeySet{routing().find(shard)->slots}.first_range_from(*slot)->last + 1U;
+  scan_end_slot_ = KeySet{routing().find_group(shard)->slots}.first_range_from(*slot)->last + 1U;
   return {shard};
 }
 
 inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit from) const {
   std::uint64_t shards = 0;
   for (const GroupId shard : broadcast_groups()) shards |= std::uint64_t{1} << shard.value;
-  const KeyUnits former = requests.host.store().former_slots();
+  const KeyUnits former = requests.host.store().recently_moved_slots();
   for (KeyUnit slot = from; slot < kSlotCount; ++slot) {
     if (former[slot] || (shards >> routing().shard_of(slot).value & 1) != 0)
       return static_cast<Slot>(slot);
@@ -304,7 +309,7 @@ inline void MultiShardRequest::clamp_scan_to_slot_range() {
   resp::Value page = parser.take();
   const std::uint64_t cursor = parse_number<std::uint64_t>(page.elements[0].text).value_or(0);
   if (cursor != 0 &&
-      key_commands::decode_cursor(cursor).position >> key_commands::kHashBits < scan_end_slot_)
+      key_commands::decode_cursor(cursor).position >> key_commands::kKeyHashBits < scan_end_slot_)
     return;
   std::erase_if(page.elements[1].elements,
                 [this](const resp::Value& key) { return slot_of(key.text) >= scan_end_slot_; });
@@ -317,42 +322,47 @@ inline void MultiShardRequest::clamp_scan_to_slot_range() {
 
 // ---- Merging ------------------------------------------------------------------------------------
 
-inline void MultiShardRequest::record_shard_reply(Part& part, std::string part_reply) {
+inline void MultiShardRequest::record_shard_reply(SubRequest& part, std::string part_reply) {
   if (command->is_write() && !part_reply.starts_with('-')) written_shards_[part.group] = part.keys;
   reply_bytes_ += part_reply.size();
   if (reply_bytes_ <= requests.host.max_reply_bytes()) {
     part.reply = std::move(part_reply);
     requests.replies.set_memory_usage(*this, reply_bytes_);
   }
-  count_finished_part();
+  on_sub_request_done();
 }
 
-inline void MultiShardRequest::count_finished_part() {
-  if (--unfinished_parts_ != 0) return;
+inline void MultiShardRequest::on_sub_request_done() {
+  if (--pending_sub_request_count_ != 0) return;
   if (reply_bytes_ > requests.host.max_reply_bytes())
     writer().error("ERR reply too large: ask for fewer keys");
   if (!reply.empty() || requests.is_disconnected) return requests.finish(*this);
   // Pick the most severe refusal. An unknown outcome ranks highest, because the other refusals
   // promise that nothing was executed.
-  const auto weight = [](const Part& each) {
+  const auto weight = [](const SubRequest& each) {
     if (!each.refusal) return 0;
     if (each.refusal == Refusal::kRetry) return 1;
     if (each.refusal == Refusal::kNotLeader) return 2;
     return is_outcome_unknown(*each.refusal) ? 4 : 3;
   };
-  const auto worst = std::ranges::max_element(parts_, {}, weight);
-  if (worst != parts_.end() && worst->refusal) return end_after_refusal(*worst);
+  const auto worst = std::ranges::max_element(sub_requests_, {}, weight);
+  if (worst != sub_requests_.end() && worst->refusal) return retry_or_refuse(*worst);
   SplitCommand::Replies replies;
-  for (const Part& each : parts_) replies[each.group] = each.reply;
-  const auto is_error = [](const Part& each) { return each.reply.starts_with('-'); };
-  if (is_versioned_read() && std::ranges::none_of(parts_, is_error)) return compare_versions();
-  merge(std::move(replies));
+  for (const SubRequest& each : sub_requests_) replies[each.group] = each.reply;
+  const auto is_error = [](const SubRequest& each) { return each.reply.starts_with('-'); };
+  if (is_versioned_read() && std::ranges::none_of(sub_requests_, is_error))
+    return continue_versioned_read();
+  merge_and_finish(std::move(replies));
 }
 
-inline void MultiShardRequest::end_after_refusal(const Part& worst) {
+inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst) {
   route.group = worst.group;
-  if (worst.refusal == Refusal::kRetry && requests.enqueue(*this, WaitReason::kGuard)) return;
-  if (worst.refusal == Refusal::kNotLeader && requests.enqueue(*this, WaitReason::kLeader)) return;
+  if (worst.refusal == Refusal::kRetry &&
+      requests.try_queue_for_retry(*this, WaitReason::kKeyLockedOrMoved))
+    return;
+  if (worst.refusal == Refusal::kNotLeader &&
+      requests.try_queue_for_retry(*this, WaitReason::kLeader))
+    return;
   refuse(written_shards_.empty() ? *worst.refusal : Refusal::kUnknown);
 }
 
@@ -360,45 +370,49 @@ inline void MultiShardRequest::end_after_refusal(const Part& worst) {
 // After the first read, starts the second. After the second, merges the values if no shard's
 // version has changed, or else falls back to locking the keys. Each shard replies with an array:
 // the version, followed in the first read by the command's reply.
-inline void MultiShardRequest::compare_versions() {
+inline void MultiShardRequest::continue_versioned_read() {
   const auto take_version = [](std::string_view& array) {
-    SplitCommand::take_number(array);
-    return SplitCommand::take_number(array);
+    SplitCommand::take_integer_or_length(array);
+    return SplitCommand::take_integer_or_length(array);
   };
-  const auto version_of = [&](const Part& each) {
+  const auto version_of = [&](const SubRequest& each) {
     std::string_view array = each.reply;
     return take_version(array);
   };
-  const auto unversioned_part = std::ranges::find(parts_, 0, version_of);
-  if (first_round_replies_.empty() && unversioned_part == parts_.end()) {
-    for (Part& each : parts_) first_round_replies_[each.group] = std::exchange(each.reply, {});
-    return run_parts();
+  const auto unversioned_part = std::ranges::find(sub_requests_, 0, version_of);
+  if (first_round_replies_.empty() && unversioned_part == sub_requests_.end()) {
+    for (SubRequest& each : sub_requests_)
+      first_round_replies_[each.group] = std::exchange(each.reply, {});
+    return run_sub_requests();
   }
   SplitCommand::Replies values(first_round_replies_.begin(), first_round_replies_.end());
   bool is_unchanged = !values.empty();
-  for (const Part& each : parts_)
+  for (const SubRequest& each : sub_requests_)
     is_unchanged = is_unchanged && take_version(values.at(each.group)) == version_of(each);
-  if (is_unchanged) return merge(std::move(values));
+  if (is_unchanged) return merge_and_finish(std::move(values));
   if (fits_in_log_entry_) return read_through_log(*this);
-  if (unversioned_part == parts_.end()) return wait_for(WaitReason::kGuard);
+  if (unversioned_part == sub_requests_.end())
+    return retry_later_or_refuse(WaitReason::kKeyLockedOrMoved);
   (void)requests.host.store().propose(unversioned_part->group,
-                                      {OperationType::kKeepRemovals, 0, {}}, *this);
+                                      {OperationType::kTrackRemovals, 0, {}}, *this);
 }
 
 // Merges the replies of all shards and finishes the request. "Not found" from FUNCTION DELETE
 // becomes OK if an earlier attempt, or another master, may have deleted the library.
-inline void MultiShardRequest::merge(SplitCommand::Replies replies) {
+inline void MultiShardRequest::merge_and_finish(SplitCommand::Replies replies) {
   resp::Writer to = writer();
-  split_command_->merge(std::move(replies), to);
-  if (command->merge == ReplyMerge::kCursor && !reply.starts_with('-')) clamp_scan_to_slot_range();
-  if (command->merge == ReplyMerge::kOneSucceeded && SplitCommand::is_library_not_found(reply) &&
-      (!requests.forwards() || !written_shards_.empty()))
+  split_command_->merge_replies(std::move(replies), to);
+  if (command->merge == ReplyMergePolicy::kCursor && !reply.starts_with('-'))
+    clamp_scan_to_slot_range();
+  if (command->merge == ReplyMergePolicy::kOneSucceeded &&
+      SplitCommand::is_library_not_found(reply) &&
+      (!requests.should_forward() || !written_shards_.empty()))
     reply = "+OK\r\n";
   if (reply.starts_with('-') && !written_shards_.empty())
     reply.replace(0, 1,
                   "-ERR outcome unknown: some shards have executed it, but one has answered: ");
   first_round_replies_.clear();
-  for (Part& each : parts_) std::string().swap(each.reply);
+  for (SubRequest& each : sub_requests_) std::string().swap(each.reply);
   requests.finish(*this);
 }
 

@@ -69,60 +69,62 @@ struct RemoteReply {
 };
 
 // Passes the commands that a script has called to the statistics, MONITOR and the audit log.
-// `report` comes from CalledCommands. `writer` is the client's session if the script may write.
+// `report` comes from ScriptCallRecorder. `writer` is the client's session if the script may write.
 inline void record_script_calls(ServerControl& server, std::string_view report,
                                 const Session* writer = nullptr) {
-  const auto count = [&](const CalledCommands::Count& called) {
-    if (called.command == CalledCommands::kCrossesSlots) ++server.stats.cross_slot_commands;
-    if (called.command == CalledCommands::kCrossesDatabases) ++server.stats.cross_database_commands;
-    const Command* command =
-        script_commands::known_commands(ClusterVersion::kNewest).find(split(called.command, "|"));
+  const auto count = [&](const ScriptCallRecorder::CallCount& called) {
+    if (called.command == ScriptCallRecorder::kCrossSlotMarker) ++server.stats.cross_slot_commands;
+    if (called.command == ScriptCallRecorder::kCrossDatabaseMarker)
+      ++server.stats.cross_database_commands;
+    const Command* command = script_commands::commands_for_scripts(ClusterVersion::kNewest)
+                                 .find(split(called.command, "|"));
     if (command == nullptr) return;
-    server.stats.count_nested(command->name, called.calls, called.failed);
-    if (writer != nullptr && command->has(kWrite) && may_be_audited(*command))
-      audit(server, *writer, writer->database, *command, {});
+    server.stats.record_nested_calls(command->name, called.calls, called.failed);
+    if (writer != nullptr && command->has_flag(kWrite) && is_audit_candidate(*command))
+      log_if_audited(server, *writer, writer->database, *command, {});
   };
-  CalledCommands::read(report, count, [&](std::uint32_t database, std::string_view arguments) {
-    if (server.monitor.is_on())
-      server.monitor.show_script_call(server.wall_us(), database, arguments);
-  });
+  ScriptCallRecorder::parse_report(
+      report, count, [&](std::uint32_t database, std::string_view arguments) {
+        if (server.monitor.has_watchers())
+          server.monitor.record_script_call(server.wall_us(), database, arguments);
+      });
 }
 
 // Proposes a read as a transaction, so that it queues for the locks of its keys. Otherwise, a read
-// of keys that are constantly locked would starve. The request's done() must call
-// finish_logged_read().
+// of keys that are constantly locked would starve. The request's on_done() must call
+// finish_read_through_log().
 inline void read_through_log(Request& request) {
   ConnectionHost& host = request.requests.host;
   // Owns the numeric strings that the operation's arguments point to.
   std::vector<std::string> numbers;
   Operation operation{
       .type = OperationType::kTransaction,
-      .arguments = write_transaction({}, {{request.route.database, &request.args}}, numbers),
+      .arguments = encode_transaction({}, {{request.route.database, &request.args}}, numbers),
       .max_transaction_size_bytes =
           std::min<std::uint64_t>(host.limits().max_transaction_size_bytes, host.max_reply_bytes()),
       .routing_epoch = request.route.routing_epoch,
       .awaits_locks = true};
   request.route.is_forwarded = true;
-  if (request.route.groups != 0)
-    return host.store().propose_multi_shard(operation, request.waited_ms(), request);
+  if (request.route.group_mask != 0)
+    return host.store().propose_multi_shard(operation, request.retry_wait_ms(), request);
   (void)host.store().propose(request.route.group, std::move(operation), request);
 }
 
 // Replies to a read that was executed through the Raft log.
-inline void finish_logged_read(Request& request, const Outcome& outcome) {
+inline void finish_read_through_log(Request& request, const Outcome& outcome) {
   // Retry unless the outcome is a valid reply. A retry helps even if the read was too large for the
   // Raft log: once its keys are unlocked, the read no longer needs the log.
   if (outcome.kind != Outcome::Kind::kReply || !kv::is_valid_outcome(outcome, true, 1))
-    return request.failed(Refusal::kRetry);
+    return request.on_failed(Refusal::kRetry);
   resp::Writer to = request.writer();
   kv::reply_outcome(outcome, request.command, to);
   request.requests.finish(request);
 }
 
 // Executes the reads of one connection.
-class Reads {
+class ReadExecutor {
  public:
-  explicit Reads(Requests& requests) : requests_(requests) {}
+  explicit ReadExecutor(InFlightRequests& requests) : requests_(requests) {}
 
   // Executes a read command: at once if possible, and otherwise as a queued ReadRequest.
   void run(const Command& command, Args args, const Route& to);
@@ -131,85 +133,91 @@ class Reads {
   // commands and their keys. A blocking command may store the arguments for its retry in
   // `retry_args`; `has_waited` is true during that retry. `is_fresh` means that a log entry has
   // advanced the shard's clock since the request arrived.
-  [[nodiscard]] Lookup look_up_cached(const Command& command, const Route& route, Args args,
-                                      resp::Writer& reply,
-                                      std::vector<std::string>* retry_args = nullptr,
-                                      bool has_waited = false, bool is_fresh = false,
-                                      Index last_lock = Guard::kMaxLockIndex,
-                                      std::string* report = nullptr);
-  // Calls look_up_cached() and writes the reply directly to the connection's output.
-  [[nodiscard]] Lookup answer_at_once(const Command& command, const Route& route, Args args) {
-    resp::Writer reply(requests_.replies.direct_output(), requests_.session.protocol);
-    const ScriptTracking tracking = requests_.track_script(command);
-    if (!tracking) return look_up_cached(command, route, args, reply);
+  [[nodiscard]] Lookup try_read_from_memory(const Command& command, const Route& route, Args args,
+                                            resp::Writer& reply,
+                                            std::vector<std::string>* retry_args = nullptr,
+                                            bool has_waited = false, bool is_fresh = false,
+                                            Index last_lock = ShardAccessState::kMaxLockIndex,
+                                            std::string* report = nullptr);
+  // Calls try_read_from_memory() and writes the reply directly to the connection's output.
+  [[nodiscard]] Lookup try_reply_from_memory(const Command& command, const Route& route,
+                                             Args args) {
+    resp::Writer reply(requests_.replies.output_buffer(), requests_.session.protocol);
+    const ScriptTrackingTime tracking = requests_.script_tracking_time(command);
+    if (!tracking) return try_read_from_memory(command, route, args, reply);
     std::string report;
-    const Lookup lookup = look_up_cached(command, route, args, reply, nullptr, false, false,
-                                         Guard::kMaxLockIndex, &report);
-    if (lookup == Lookup::kFound) requests_.remember_script_keys(tracking, report);
+    const Lookup lookup = try_read_from_memory(command, route, args, reply, nullptr, false, false,
+                                               ShardAccessState::kMaxLockIndex, &report);
+    if (lookup == Lookup::kFound) requests_.track_script_keys(tracking, report);
     return lookup;
   }
   // Returns true if all `keys` are certainly absent, and false if any of them may exist.
   [[nodiscard]] bool are_keys_absent(const Route& route, const std::vector<std::string>& keys);
-  // Returns the ids that the group's databases have in row keys. Also points key_uses_ and guard_
+  // Returns the ids that the group's databases have in row keys. Also points key_access_times_ and guard_
   // to this group.
-  [[nodiscard]] const DatabaseNumbers& databases(GroupId group);
-  // Returns the access times of keys (OBJECT IDLETIME) in the group last passed to databases(), or
+  [[nodiscard]] const DatabaseStorageNumbers& load_storage_numbers(GroupId group);
+  // Returns the access times of keys (OBJECT IDLETIME) in the group last passed to load_storage_numbers(), or
   // null if they are not recorded.
-  [[nodiscard]] KeyUses* key_uses() const { return key_uses_; }
+  [[nodiscard]] KeyAccessTimes* key_access_times() const { return key_access_times_; }
 
   // Returns whether the client may WATCH `keys` more keys. If not, replies with an error.
   [[nodiscard]] bool check_watch_allowed(std::size_t keys);
 
  private:
-  Requests& requests_;
+  InFlightRequests& requests_;
   ReadScratch scratch_;
   // Cached pointers for the group that was read last, which save calls to the store.
   GroupId cached_group_;
-  const DatabaseNumbers* databases_ = nullptr;
-  KeyUses* key_uses_ = nullptr;
-  const SharedGuard* guard_ = nullptr;
+  const DatabaseStorageNumbers* storage_numbers_ = nullptr;
+  KeyAccessTimes* key_access_times_ = nullptr;
+  const PublishedAccessState* published_access_state_ = nullptr;
 };
 
 // A read that could not be answered at once.
 class ReadRequest : public Request {
  public:
-  ReadRequest(Requests& connection_requests, const Command* request_command, Reads& reads)
-      : Request(connection_requests, request_command), reads_(reads) {}
+  ReadRequest(InFlightRequests& connection_requests, const Command* request_command,
+              ReadExecutor& reads)
+      : Request(connection_requests, request_command), read_executor_(reads) {}
 
-  // Calls readable() once the local replica is current enough for this read. To find that out, a
+  // Calls on_readable() once the local replica is current enough for this read. To find that out, a
   // follower asks the leader for a read index. A node without a replica forwards the read instead.
   void wait_until_readable() {
-    if (replica_number() == 0) return read_remotely();
-    const bool reads_here =
-        requests.session.read_only || (command != nullptr && command->has(kAllowedOnFollowers));
-    requests.host.store().read(route.group, requests.last_write(route.group), reads_here, *this);
+    if (replica_generation() == 0) return read_remotely();
+    const bool reads_here = requests.session.read_only ||
+                            (command != nullptr && command->has_flag(kAllowedOnFollowers));
+    requests.host.store().notify_when_readable(route.group, requests.last_write(route.group),
+                                               reads_here, *this);
   }
   // Executes the read on another thread, so that the event loop does not wait for the disk. Starts
   // with a small work budget, and retries with a large budget or on a snapshot if necessary.
   void read_from_disk() {
-    read_from_disk(command->has(kScripting) ? DiskRead::kManyLookups : DiskRead::kFewLookups);
+    read_from_disk(command->has_flag(kScripting) ? DiskReadKind::kManyLookups
+                                                 : DiskReadKind::kFewLookups);
   }
-  void read_from_disk(DiskRead view);
+  void read_from_disk(DiskReadKind view);
   // Proposes a log entry that advances the replicated time, and then repeats the read. This is
   // needed when a key has expired by the leader's clock, but not yet in the replicated state.
-  void advance_time_and_retry(OperationType type = OperationType::kTime);
+  void advance_time_and_retry(OperationType type = OperationType::kAdvanceClock);
 
   // Asks the store to report keys that gain elements, so that a blocking read can be woken. If
   // reporting was off until now, the store may miss keys until the next log entry has been applied.
-  void enable_key_reports() {
-    lacks_key_reports_ =
-        !requests.host.store().reports().report_gained_keys(route.group) || lacks_key_reports_;
+  void start_tracking_ready_keys() {
+    may_have_missed_wakeup_ =
+        !requests.host.store().key_change_reports().start_tracking_ready_keys(route.group) ||
+        may_have_missed_wakeup_;
   }
 
   // ---- Request
-  void done(const Outcome& outcome) override;
-  void readable() override;
-  void failed(Refusal refusal) override;
+  void on_done(const Outcome& outcome) override;
+  void on_readable() override;
+  void on_failed(Refusal refusal) override;
   void restart() override;
   void on_finish() override;
 
  protected:
-  std::string script_report_;  // the script's CalledCommands::report(), only for CLIENT TRACKING
+  std::string
+      script_report_;  // the script's ScriptCallRecorder::report(), only for CLIENT TRACKING
 
  private:
   // How often one read may call advance_time_and_retry(). Without a limit, the read could retry
@@ -220,14 +228,14 @@ class ReadRequest : public Request {
   enum class PendingOperation : std::uint8_t {
     kTimeEntry,
     kRemoteRead,
-    kLoggedRead,
+    kReadThroughLog,
     kMoveTargetProbe
   };
 
   [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
-  [[nodiscard]] Budget budget_for(DiskRead view) const;
-  [[nodiscard]] std::uint64_t replica_number() const {
-    return requests.host.store().replica_number(route.group);
+  [[nodiscard]] Budget budget_for(DiskReadKind view) const;
+  [[nodiscard]] std::uint64_t replica_generation() const {
+    return requests.host.store().replica_generation(route.group);
   }
   // Returns true if the read may run now: the shard owns its keys, and none is locked. Otherwise,
   // arranges a retry or fails the request.
@@ -243,18 +251,20 @@ class ReadRequest : public Request {
   // Blocks a read that has found nothing. If the store does not report key changes yet, commits a
   // log entry and repeats the read instead. That entry is not committed before the first read,
   // because XREAD must resolve the id "$" without delay.
-  void block_on_empty_result() { lacks_key_reports_ ? advance_time_and_retry() : begin_waiting(); }
+  void block_on_empty_result() {
+    may_have_missed_wakeup_ ? advance_time_and_retry() : block_on_keys();
+  }
   // Finishes the request with its reply. There are two exceptions: a blocking read that found
   // nothing blocks, and WATCH is repeated if the shard must first start to record deletions.
   void finish_or_block() {
     if (is_watch() && start_recording_deletions()) return;
-    if (may_wait() && is_null(reply)) {
+    if (is_blocking_command() && is_null_reply(reply)) {
       reply.clear();
       if (!retry_args_.empty()) args = std::exchange(retry_args_, {});
       lock_wait_count_ = 0;
       return block_on_empty_result();
     }
-    requests.note(*this, RequestEvent::Kind::kReply);
+    requests.record_trace_event(*this, RequestEvent::Kind::kReply);
     requests.finish(*this);
   }
   [[nodiscard]] bool start_recording_deletions();
@@ -262,9 +272,9 @@ class ReadRequest : public Request {
   void finish_watch() {
     TransactionQueue& transaction = requests.session.transaction;
     // Skip a WATCH that a MultiShardRequest has completed, or whose refusal it will handle.
-    if (reply.starts_with('+') || (part != nullptr && refused)) return;
-    if (!reply.starts_with('*')) return transaction.fail_watch();
-    for (WatchedKey& watched : watched_keys(args, reply, route.database)) {
+    if (reply.starts_with('+') || (reply_receiver != nullptr && refusal_reason)) return;
+    if (!reply.starts_with('*')) return transaction.mark_watch_failed();
+    for (WatchedKey& watched : parse_watch_reply(args, reply, route.database)) {
       watched.group = route.group;
       transaction.watch(std::move(watched));
     }
@@ -272,25 +282,26 @@ class ReadRequest : public Request {
     writer().simple_string("OK");
   }
 
-  Reads& reads_;
+  ReadExecutor& read_executor_;
   std::vector<std::string> retry_args_;     // arguments for the next attempt of a blocking read
-  std::uint64_t disk_read_replica_id_ = 0;  // id of the local replica when the disk read began
+  std::uint64_t disk_read_generation_ = 0;  // id of the local replica when the disk read began
   PendingOperation pending_operation_ = PendingOperation::kTimeEntry;
   // How often this read has asked for a log entry that advances the shard's clock.
   int time_advance_count_ = 0;
   // The id of a key migration whose target shard was not serving the keys when this read began.
   std::uint64_t unfinished_move_id_ = 0;
 
-  std::shared_ptr<const Guard> guard_;  // the shard's key ownership and locks, as last checked
+  std::shared_ptr<const ShardAccessState>
+      access_state_;  // the shard's key ownership and locks, as last checked
   Index last_lock_index_ =
-      Guard::kMaxLockIndex;  // the read ignores locks taken after this log index
+      ShardAccessState::kMaxLockIndex;  // the read ignores locks taken after this log index
   int lock_wait_count_ = 0;
   std::uint64_t lock_wait_deadline_ms_ = 0;
   bool has_time_advanced_ =
       false;  // whether the state machine's clock has advanced since the request arrived
   // Whether this blocking read may have missed a notification that a key has gained elements. If
   // so, the read runs again before it blocks.
-  bool lacks_key_reports_ = false;
+  bool may_have_missed_wakeup_ = false;
 };
 
 // =================================================================================================
@@ -310,11 +321,11 @@ inline constexpr std::uint64_t kMaxBytesOnPool = 2ULL << 30;
 // value.
 inline void free_large_buffer(ReadScratch& scratch) {
   constexpr std::size_t kMaxRetainedBytes = 4096;
-  if (scratch.record.capacity() > kMaxRetainedBytes) std::string().swap(scratch.record);
+  if (scratch.encoded_row.capacity() > kMaxRetainedBytes) std::string().swap(scratch.encoded_row);
 }
 
 inline int first_key_position(const Command& command) {
-  return command.keys.first > 0 ? command.keys.first : kNoKey;
+  return command.keys.first > 0 ? command.keys.first : kNoKeyPosition;
 }
 
 // Returns whether the read must see several keys atomically. An atomic read must respect locks
@@ -328,9 +339,9 @@ inline bool needs_atomic_view(const Command& command, const ReadWriteSet& used) 
 
 // Returns whether a read must be repeated because keys were moved or locked while it ran. `guard`
 // holds the shard's key ownership and locks from before the read.
-inline bool is_read_outdated(const SharedGuard& shared, const Guard& guard, const Command& command,
-                             Args args, const Route& route) {
-  if (shared.has_moved_since(guard)) return true;
+inline bool is_read_outdated(const PublishedAccessState& shared, const ShardAccessState& guard,
+                             const Command& command, Args args, const Route& route) {
+  if (shared.have_keys_moved_since(guard)) return true;
   const ReadWriteSet used = read_write_set_of(command, args, route.database, route.scope);
   return needs_atomic_view(command, used) && shared.was_locked_since(guard, used);
 }
@@ -339,11 +350,11 @@ inline bool is_read_outdated(const SharedGuard& shared, const Guard& guard, cons
 
 // Returns how many stored values the reply may contain. Memory for them is reserved before the
 // request runs.
-[[nodiscard]] inline std::size_t values_in_reply(const Command& command, Args args) {
+[[nodiscard]] inline std::size_t max_values_in_reply(const Command& command, Args args) {
   const auto is_get = [](std::string_view arg) { return equals_ignoring_case(arg, "get"); };
-  const bool has_get = command.has(kReturnsValueWithGet) && args.size() > 3 &&
+  const bool has_get = command.has_flag(kReturnsValueWithGet) && args.size() > 3 &&
                        std::any_of(args.begin() + 3, args.end(), is_get);
-  if (!command.has(kReturnsValues)) return has_get || command.is_read() ? 1 : 0;
+  if (!command.has_flag(kReturnsValues)) return has_get || command.is_read() ? 1 : 0;
   std::size_t keys = 0;
   for_each_key(command, args, [&](std::string_view) { ++keys; });
   return std::max<std::size_t>(keys, 1);
@@ -351,181 +362,185 @@ inline bool is_read_outdated(const SharedGuard& shared, const Guard& guard, cons
 
 // ---- Reads --------------------------------------------------------------------------------------
 
-inline void Reads::run(const Command& command, Args args, const Route& to) {
+inline void ReadExecutor::run(const Command& command, Args args, const Route& to) {
   ConnectionHost& host = requests_.host;
-  const bool is_readable =
-      host.store().readable(to.group, requests_.last_write(to.group), requests_.session.read_only);
+  const bool is_readable = host.store().can_read_now(to.group, requests_.last_write(to.group),
+                                                     requests_.session.read_only);
   const bool is_watch = command.kind == CommandKind::kWatch;
   const std::optional<std::uint64_t> wait_ms = blocking_timeout_ms(requests_, command, args);
   // The usual case: everything is in memory, and the reply goes straight to the output.
   const bool is_plain_read = !is_watch && !wait_ms && command.kind != CommandKind::kScan;
-  if (!is_watch && !wait_ms) requests_.remember_keys(command, args);
+  if (!is_watch && !wait_ms) requests_.track_read_keys(command, args);
   Lookup lookup = Lookup::kFound;
   if (is_readable && is_plain_read && requests_.replies.empty()) {
-    lookup = answer_at_once(command, to, args);
+    lookup = try_reply_from_memory(command, to, args);
     if (lookup == Lookup::kFound) return;
   }
-  const std::size_t args_bytes = TransactionQueue::size_of(args);
-  const std::size_t values = values_in_reply(command, args);
-  WaitingRequest<ReadRequest>* waiting = nullptr;
+  const std::size_t args_bytes = TransactionQueue::command_size_bytes(args);
+  const std::size_t values = max_values_in_reply(command, args);
+  BlockingRequest<ReadRequest>* waiting = nullptr;
   if (wait_ms) {
-    waiting = &requests_.add<WaitingRequest<ReadRequest>>(&command, args_bytes, values, *this);
+    waiting = &requests_.add<BlockingRequest<ReadRequest>>(&command, args_bytes, values, *this);
   }
   ReadRequest& request =
       waiting ? *waiting : requests_.add<ReadRequest>(&command, args_bytes, values, *this);
   request.route = to;
-  request.script_tracking = requests_.track_script(command);
+  request.script_tracking = requests_.script_tracking_time(command);
   request.args.assign(args.begin(), args.end());
   requests_.replies.set_memory_usage(request, args_bytes);
   ++requests_.reads_in_flight;
   if (is_watch) ++requests_.watches_in_flight;
   if (waiting != nullptr) {
-    waiting->begin(*wait_ms);
-    request.enable_key_reports();
+    waiting->register_awaited_keys(*wait_ms);
+    request.start_tracking_ready_keys();
   } else {
     requests_.order_before_invalidations(request);
   }
   // If the in-memory lookup above has missed, go straight to the disk.
   if (lookup == Lookup::kNotInMemory && host.has_free_memory()) return request.read_from_disk();
-  is_readable ? request.readable() : request.wait_until_readable();
+  is_readable ? request.on_readable() : request.wait_until_readable();
 }
 
 // Returns whether the client may watch `keys` more keys. If not, replies with an error.
-inline bool Reads::check_watch_allowed(std::size_t keys) {
+inline bool ReadExecutor::check_watch_allowed(std::size_t keys) {
   TransactionQueue& transaction = requests_.session.transaction;
-  if (transaction.active()) {
+  if (transaction.is_in_multi()) {
     requests_.reply_error("ERR WATCH inside MULTI is not allowed");
     return false;
   }
-  if (transaction.may_watch(keys)) return true;
-  transaction.fail_watch();
+  if (transaction.can_watch_more_keys(keys)) return true;
+  transaction.mark_watch_failed();
   requests_.reply_error("ERR too many watched keys: at most " +
                         std::to_string(TransactionQueue::kMaxWatchedKeys) + " on a connection");
   return false;
 }
 
-inline Lookup Reads::look_up_cached(const Command& command, const Route& route, Args args,
-                                    resp::Writer& reply, std::vector<std::string>* retry_args,
-                                    bool has_waited, bool is_fresh, Index last_lock,
-                                    std::string* report) {
+inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const Route& route,
+                                                 Args args, resp::Writer& reply,
+                                                 std::vector<std::string>* retry_args,
+                                                 bool has_waited, bool is_fresh, Index last_lock,
+                                                 std::string* report) {
   ConnectionHost& host = requests_.host;
   const LazyReadTimes times{host.store(), route.group, requests_.session.read_only, is_fresh};
   scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
-  scratch_.is_exceeded = false;
-  const DatabaseNumbers& numbers = databases(route.group);
-  const std::uint64_t version = numbers.version();
-  const std::uint32_t number = numbers.number(route.database);
-  const Guard& guard = *guard_->current();
-  if (!guard.admits_all_keys(route.routing_epoch) &&
-      guard.check(read_write_set_of(command, args, route.database, route.scope),
-                  route.routing_epoch, last_lock) != Guard::Verdict::kFree)
+  scratch_.is_budget_exceeded = false;
+  const DatabaseStorageNumbers& numbers = load_storage_numbers(route.group);
+  const std::uint64_t version = numbers.seqlock_version();
+  const std::uint32_t number = numbers.storage_number(route.database);
+  const ShardAccessState& guard = *published_access_state_->current();
+  if (!guard.can_skip_key_checks(route.routing_epoch) &&
+      guard.check_access(read_write_set_of(command, args, route.database, route.scope),
+                         route.routing_epoch, last_lock) != ShardAccessState::Admission::kAllowed)
     return Lookup::kLockedOrMoved;
   // Update the access times of the keys. Skip scripts, because each command in a script does this
   // itself.
-  if (!command.has(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
-    record_key_uses(key_uses_, command, args, number);
+  if (!command.has_flag(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
+    record_key_accesses(key_access_times_, command, args, number);
   const std::size_t begin = reply.size();
   constexpr std::size_t kMaxBytes = read_detail::kMaxBytesOnLoop;
-  const LimitedMap map(host.store().cached(route.group), kMaxBytes);
+  const BudgetedMap map(host.store().cached_rows(route.group), kMaxBytes);
   ReadCall call{map, args, route.slot, scratch_, times};
   call.first_key = read_detail::first_key_position(command);
   call.budget = {std::min(kMaxBytes, host.max_reply_bytes()), kMaxBytes, true};
   call.database = route.database;
-  call.number = number;
+  call.database_number = number;
   call.retry_args = retry_args;
   call.has_waited = has_waited;
-  call.uses = key_uses_;
-  call.numbers = &numbers;
-  std::unique_ptr<CalledCommands> called;
-  if (command.has(kScripting)) {
-    called = std::make_unique<CalledCommands>(host.control().monitor.is_on(), report != nullptr);
-    call.called = called.get();
+  call.key_access_times = key_access_times_;
+  call.database_numbers = &numbers;
+  std::unique_ptr<ScriptCallRecorder> called;
+  if (command.has_flag(kScripting)) {
+    called = std::make_unique<ScriptCallRecorder>(host.control().monitor.has_watchers(),
+                                                  report != nullptr);
+    call.call_recorder = called.get();
     call.permissions = requests_.permissions();
     call.scope = route.scope;
     call.max_memory_bytes = host.limits().max_memory_bytes;
   }
   Lookup lookup = command.read(call, reply);
-  if (guard_->has_changed_since(guard) &&
-      read_detail::is_read_outdated(*guard_, guard, command, args, route)) {
+  if (published_access_state_->has_changed_since(guard) &&
+      read_detail::is_read_outdated(*published_access_state_, guard, command, args, route)) {
     reply.cut_back(begin);
     lookup = Lookup::kLockedOrMoved;
-  } else if (scratch_.is_exceeded || (lookup == Lookup::kFound && !numbers.is_unchanged(version))) {
+  } else if (scratch_.is_budget_exceeded ||
+             (lookup == Lookup::kFound && !numbers.is_unchanged_since(version))) {
     reply.cut_back(begin);
     lookup = Lookup::kNotInMemory;  // the read was too large, or raced with FLUSHDB or SWAPDB
   }
   if (lookup == Lookup::kFound) {
     host.control().stats.keyspace_hits += scratch_.hits;
     host.control().stats.keyspace_misses += scratch_.misses;
-    if (called) record_script_calls(host.control(), called->report());
-    if (called && report != nullptr) *report = called->report();
+    if (called) record_script_calls(host.control(), called->encode_report());
+    if (called && report != nullptr) *report = called->encode_report();
   }
   read_detail::free_large_buffer(scratch_);
   return lookup;
 }
 
-inline bool Reads::are_keys_absent(const Route& route, const std::vector<std::string>& keys) {
+inline bool ReadExecutor::are_keys_absent(const Route& route,
+                                          const std::vector<std::string>& keys) {
   constexpr std::size_t kMaxKeys = 128;  // checking more keys would delay the event loop
   if (keys.size() > kMaxKeys) return false;
-  const DatabaseNumbers& numbers = databases(route.group);
-  const std::uint64_t version = numbers.version();
-  const Guard& guard = *guard_->current();
-  if (!guard.admits_all_keys(route.routing_epoch)) return false;
+  const DatabaseStorageNumbers& numbers = load_storage_numbers(route.group);
+  const std::uint64_t version = numbers.seqlock_version();
+  const ShardAccessState& guard = *published_access_state_->current();
+  if (!guard.can_skip_key_checks(route.routing_epoch)) return false;
   StoredValue value;
   for (const std::string& key : keys) {
     const Lookup lookup =
-        read_value(requests_.host.store().cached(route.group), numbers.number(route.database),
-                   slot_of(key), key, scratch_, value);
+        read_value(requests_.host.store().cached_rows(route.group),
+                   numbers.storage_number(route.database), slot_of(key), key, scratch_, value);
     if (lookup != Lookup::kAbsent) return false;
   }
-  return numbers.is_unchanged(version) && !guard_->has_changed_since(guard);
+  return numbers.is_unchanged_since(version) && !published_access_state_->has_changed_since(guard);
 }
 
-inline const DatabaseNumbers& Reads::databases(GroupId group) {
-  if (databases_ == nullptr || cached_group_ != group) {
-    databases_ = &requests_.host.store().databases(group);
-    key_uses_ = requests_.host.store().key_uses(group);
-    guard_ = &requests_.host.store().guard(group);
+inline const DatabaseStorageNumbers& ReadExecutor::load_storage_numbers(GroupId group) {
+  if (storage_numbers_ == nullptr || cached_group_ != group) {
+    storage_numbers_ = &requests_.host.store().database_numbers(group);
+    key_access_times_ = requests_.host.store().key_access_times(group);
+    published_access_state_ = &requests_.host.store().access_state(group);
     cached_group_ = group;
   }
-  return *databases_;
+  return *storage_numbers_;
 }
 
 // ---- ReadRequest --------------------------------------------------------------------------------
 
-inline void ReadRequest::done(const Outcome& outcome) {
+inline void ReadRequest::on_done(const Outcome& outcome) {
   if (requests.is_disconnected) return requests.finish(*this);
   switch (pending_operation_) {
     case PendingOperation::kTimeEntry:
       has_time_advanced_ = true;
-      lacks_key_reports_ = false;
+      may_have_missed_wakeup_ = false;
       return wait_until_readable();
     case PendingOperation::kRemoteRead:
       has_time_advanced_ = false;
       return handle_remote_reply(outcome.reply);
-    case PendingOperation::kLoggedRead:
-      return finish_logged_read(*this, outcome);
+    case PendingOperation::kReadThroughLog:
+      return finish_read_through_log(*this, outcome);
     case PendingOperation::kMoveTargetProbe:
-      if (outcome.kind != Outcome::Kind::kOk) return failed(Refusal::kRetry);
-      unfinished_move_id_ = guard_->ownership->move;
-      return readable();
+      if (outcome.kind != Outcome::Kind::kOk) return on_failed(Refusal::kRetry);
+      unfinished_move_id_ = access_state_->ownership->move;
+      return on_readable();
   }
 }
 
-inline void ReadRequest::readable() {
+inline void ReadRequest::on_readable() {
   if (requests.is_disconnected) return requests.finish(*this);
 
-  if (replica_number() == 0) return read_remotely();
+  if (replica_generation() == 0) return read_remotely();
   if (!requests.host.has_free_memory()) {
     return requests.host.store().post([this] { wait_until_readable(); });
   }
   if (!check_keys_available()) return;
-  if (command->kind == CommandKind::kScan) return read_from_disk(DiskRead::kSnapshotScan);
-  requests.note(*this, RequestEvent::Kind::kReadMemory);
+  if (command->kind == CommandKind::kScan) return read_from_disk(DiskReadKind::kSnapshotScan);
+  requests.record_trace_event(*this, RequestEvent::Kind::kReadMemory);
   const std::vector<std::string_view> words(args.begin(), args.end());
   resp::Writer to = writer();
-  switch (reads_.look_up_cached(*command, route, words, to, may_wait() ? &retry_args_ : nullptr,
-                                has_waited(), has_time_advanced_, last_lock_index_,
-                                script_tracking ? &script_report_ : nullptr)) {
+  switch (read_executor_.try_read_from_memory(
+      *command, route, words, to, is_blocking_command() ? &retry_args_ : nullptr, has_blocked(),
+      has_time_advanced_, last_lock_index_, script_tracking ? &script_report_ : nullptr)) {
     case Lookup::kLockedOrMoved:
       retry_args_.clear();
       return wait_for_available_keys();
@@ -546,21 +561,23 @@ inline void ReadRequest::readable() {
 // request of the connection awaits a retry. The order matters during a leadership transfer, when
 // the leader refuses writes but still serves reads.
 inline bool ReadRequest::check_keys_available() {
-  guard_ = requests.host.store().guard(route.group).current();
-  if (requests.has_queued_before(*this)) {
-    wait_for(WaitReason::kEarlierRequest);
+  access_state_ = requests.host.store().access_state(route.group).current();
+  if (requests.has_earlier_queued_request(*this)) {
+    retry_later_or_refuse(WaitReason::kEarlierRequest);
     return false;
   }
-  if (guard_->admits_all_keys(route.routing_epoch)) return true;
+  if (access_state_->can_skip_key_checks(route.routing_epoch)) return true;
   const ReadWriteSet used =
       read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
                         route.database, route.scope);
   if (lock_wait_count_ == 0 && !read_detail::needs_atomic_view(*command, used))
-    last_lock_index_ = guard_->newest_lock_index();
-  const Guard::Verdict verdict = guard_->check(used, route.routing_epoch, last_lock_index_);
-  if (verdict == Guard::Verdict::kFree) return true;
-  if (verdict == Guard::Verdict::kMoved || route.routing_epoch < requests.routing.routing_epoch()) {
-    failed(Refusal::kRetry);
+    last_lock_index_ = access_state_->newest_lock_index();
+  const ShardAccessState::Admission verdict =
+      access_state_->check_access(used, route.routing_epoch, last_lock_index_);
+  if (verdict == ShardAccessState::Admission::kAllowed) return true;
+  if (verdict == ShardAccessState::Admission::kMoved ||
+      route.routing_epoch < requests.routing.routing_epoch()) {
+    on_failed(Refusal::kRetry);
   } else if (!try_read_migrating_keys(used)) {
     wait_for_available_keys();
   }
@@ -574,9 +591,10 @@ inline bool ReadRequest::check_keys_available() {
 // both shards until the target shard starts serving them. To verify that it has not started, this
 // function sends the target an empty batch of migrated rows, which a serving shard refuses.
 inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& used) {
-  const Ownership& own = *guard_->ownership;
-  const auto is_moving = [&](ReadWriteSet::Key key) { return own.keys.has(key.unit); };
-  if (!may_wait() || has_waited() || !own.is_closed || !std::ranges::all_of(used.keys, is_moving))
+  const Ownership& own = *access_state_->ownership;
+  const auto is_moving = [&](ReadWriteSet::LockId key) { return own.keys.contains(key.unit); };
+  if (!is_blocking_command() || has_blocked() || !own.is_closed ||
+      !std::ranges::all_of(used.keys, is_moving))
     return false;
   const bool is_target = own.role == Ownership::Role::kReceiving;
   if (is_target ? route.routing_epoch > own.move : unfinished_move_id_ == own.move) {
@@ -607,11 +625,11 @@ inline void ReadRequest::wait_for_available_keys() {
                          (command->flags & (kNoMulti | kScripting)) == 0 &&
                          command->kind != CommandKind::kScan;
   if (is_logged) {
-    pending_operation_ = PendingOperation::kLoggedRead;
+    pending_operation_ = PendingOperation::kReadThroughLog;
     return read_through_log(*this);
   }
-  if (now_ms > lock_wait_deadline_ms_) return failed(Refusal::kRetry);
-  requests.host.store().await_change(route.group, [this] { wait_until_readable(); });
+  if (now_ms > lock_wait_deadline_ms_) return on_failed(Refusal::kRetry);
+  requests.host.store().run_on_shard_change(route.group, [this] { wait_until_readable(); });
 }
 
 inline void ReadRequest::restart() {
@@ -619,23 +637,25 @@ inline void ReadRequest::restart() {
   Router router(requests.routing, requests.session, route.database);
   if (!reroute(router.add(*command, words))) return;
   lock_wait_count_ = time_advance_count_ = 0;
-  last_lock_index_ = Guard::kMaxLockIndex;
-  disk_read_replica_id_ = 0;
+  last_lock_index_ = ShardAccessState::kMaxLockIndex;
+  disk_read_generation_ = 0;
   has_time_advanced_ = false;
-  if (route.groups != 0 || Router::is_for_all_shards(requests.routing, *command, route.database)) {
-    if (!runs_alone()) return wait_for(WaitReason::kEarlierRequest);
+  if (route.group_mask != 0 ||
+      Router::is_for_all_shards(requests.routing, *command, route.database)) {
+    if (!is_retried_alone()) return retry_later_or_refuse(WaitReason::kEarlierRequest);
     set_state(State::kReplaced);
     return requests.rerun_as_multi_shard(*this, words);
   }
-  if (may_wait()) enable_key_reports();
+  if (is_blocking_command()) start_tracking_ready_keys();
   wait_until_readable();
 }
 
-inline Budget ReadRequest::budget_for(DiskRead view) const {
+inline Budget ReadRequest::budget_for(DiskReadKind view) const {
   const std::uint64_t reply_bytes = requests.host.max_reply_bytes();
-  if (view != DiskRead::kFewLookups)
-    return {reply_bytes, std::max(read_detail::kMaxBytesOnPool,
-                                  requests.host.limits().max_steps_per_read * kWorkPerStep)};
+  if (view != DiskReadKind::kFewLookups)
+    return {reply_bytes,
+            std::max(read_detail::kMaxBytesOnPool,
+                     requests.host.limits().max_steps_per_read * kWorkPerLuaInstruction)};
   const std::uint64_t brief_bytes =
       read_detail::kMaxBytesOnLoop + requests.host.limits().max_value_size_bytes;
   return {std::min(reply_bytes, brief_bytes), brief_bytes, true};
@@ -648,82 +668,87 @@ inline Budget ReadRequest::budget_for(DiskRead view) const {
 // before `map` is chosen, so no such change is missed. Scans need no restart, because they locate
 // their rows themselves. The read also restarts if the replica has left this node, because it may
 // have seen an empty map.
-inline void ReadRequest::read_from_disk(DiskRead view) {
-  if (replica_number() == 0) return read_remotely();
-  if (guard_ == nullptr && !check_keys_available()) return;
-  if (disk_read_replica_id_ == 0) disk_read_replica_id_ = replica_number();
-  requests.note(*this, RequestEvent::Kind::kReadDisk);
+inline void ReadRequest::read_from_disk(DiskReadKind view) {
+  if (replica_generation() == 0) return read_remotely();
+  if (access_state_ == nullptr && !check_keys_available()) return;
+  if (disk_read_generation_ == 0) disk_read_generation_ = replica_generation();
+  requests.record_trace_event(*this, RequestEvent::Kind::kReadDisk);
   ReplicatedStore& store = requests.host.store();
   const bool is_scan = command->kind == CommandKind::kScan;
-  const DatabaseNumbers& numbers = reads_.databases(route.group);
+  const DatabaseStorageNumbers& numbers = read_executor_.load_storage_numbers(route.group);
   const Budget budget = budget_for(view);
-  auto work = [this, &store, view, is_scan, budget, &numbers, version = numbers.version(),
-               times = store.times(route.group, requests.session.read_only),
-               uses = reads_.key_uses(), is_monitored = requests.host.control().monitor.is_on(),
+  auto work = [this, &store, view, is_scan, budget, &numbers, version = numbers.seqlock_version(),
+               times = store.read_times(route.group, requests.session.read_only),
+               uses = read_executor_.key_access_times(),
+               is_monitored = requests.host.control().monitor.has_watchers(),
                limits = requests.host.limits(),
-               permissions = std::string(command->has(kScripting) ? requests.permissions() : "")](
+               permissions =
+                   std::string(command->has_flag(kScripting) ? requests.permissions() : "")](
                   const OrderedMap& map) {
     resp::Writer to = writer();
     const std::size_t begin = to.size();
     const std::vector<std::string_view> words(args.begin(), args.end());
     ReadScratch scratch;
-    const LimitedMap limited(map, budget.work_bytes);
+    const BudgetedMap limited(map, budget.work_units);
     ReadCall call{limited, words, route.slot, scratch,
-                  ReadTimes{times.state_ms, times.now_ms, has_time_advanced_}};
-    CalledCommands called(is_monitored, script_tracking.has_value());
-    call.called = &called;
+                  ReadTimes{times.applied_time_ms, times.leader_time_ms, has_time_advanced_}};
+    ScriptCallRecorder called(is_monitored, script_tracking.has_value());
+    call.call_recorder = &called;
     call.first_key = read_detail::first_key_position(*command);
-    call.budget = view == DiskRead::kFewLookups ? budget : Budget{budget.memory_bytes};
+    call.budget = view == DiskReadKind::kFewLookups ? budget : Budget{budget.memory_bytes};
     call.database = route.database;
-    call.number = numbers.number(route.database);
-    call.retry_args = may_wait() ? &retry_args_ : nullptr;
-    call.has_waited = has_waited();
-    call.uses = uses;
-    call.numbers = &numbers;
+    call.database_number = numbers.storage_number(route.database);
+    call.retry_args = is_blocking_command() ? &retry_args_ : nullptr;
+    call.has_waited = has_blocked();
+    call.key_access_times = uses;
+    call.database_numbers = &numbers;
     call.permissions = permissions;
     call.scope = route.scope;
     call.max_memory_bytes = limits.max_memory_bytes;
     call.max_steps = limits.max_steps_per_read;
-    call.reads_snapshot = view == DiskRead::kSnapshotScan;
-    call.absent = &guard_->ownership->absent;
+    call.reads_snapshot = view == DiskReadKind::kSnapshotScan;
+    call.unowned_keys = &access_state_->ownership->absent;
     const Lookup lookup = command->read(call, to);
-    if (!is_scan && !numbers.is_unchanged(version)) {
+    if (!is_scan && !numbers.is_unchanged_since(version)) {
       to.cut_back(begin);
       std::this_thread::yield();
       return store.post([this, view] { read_from_disk(view); });
     }
-    if (view == DiskRead::kFewLookups && (scratch.is_exceeded || lookup == Lookup::kNotInMemory)) {
+    if (view == DiskReadKind::kFewLookups &&
+        (scratch.is_budget_exceeded || lookup == Lookup::kNotInMemory)) {
       to.cut_back(begin);
-      return store.post([this] { read_from_disk(DiskRead::kManyLookups); });
+      return store.post([this] { read_from_disk(DiskReadKind::kManyLookups); });
     }
     if (lookup == Lookup::kExpiryPending) return store.post([this] { advance_time_and_retry(); });
-    if (lookup == Lookup::kNotInMemory && view == DiskRead::kManyLookups &&
-        !limited.is_exceeded()) {
-      return store.post([this] { read_from_disk(DiskRead::kSnapshotScan); });
+    if (lookup == Lookup::kNotInMemory && view == DiskReadKind::kManyLookups &&
+        !limited.is_over_budget()) {
+      return store.post([this] { read_from_disk(DiskReadKind::kSnapshotScan); });
     }
     if (lookup != Lookup::kFound) {
-      to.error(limited.is_exceeded() ? kv::kReadTooLarge : "ERR storage failure");
+      to.error(limited.is_over_budget() ? kv::kReadTooLarge : "ERR storage failure");
     }
-    store.post([this, hits = scratch.hits, misses = scratch.misses, report = called.report()] {
-      if (!validate_disk_read_or_restart()) return;
-      requests.host.control().stats.keyspace_hits += hits;
-      requests.host.control().stats.keyspace_misses += misses;
-      record_script_calls(requests.host.control(), report);
-      if (script_tracking) script_report_ = report;
-      finish_or_block();
-    });
+    store.post(
+        [this, hits = scratch.hits, misses = scratch.misses, report = called.encode_report()] {
+          if (!validate_disk_read_or_restart()) return;
+          requests.host.control().stats.keyspace_hits += hits;
+          requests.host.control().stats.keyspace_misses += misses;
+          record_script_calls(requests.host.control(), report);
+          if (script_tracking) script_report_ = report;
+          finish_or_block();
+        });
   };
-  store.read_from_disk(route.group, is_scan ? DiskRead::kScan : view, std::move(work));
+  store.read_from_disk(route.group, is_scan ? DiskReadKind::kScan : view, std::move(work));
 }
 
 // Returns whether the result of a disk read is still valid. If not, restarts the read.
 inline bool ReadRequest::validate_disk_read_or_restart() {
-  const SharedGuard& shared = requests.host.store().guard(route.group);
+  const PublishedAccessState& shared = requests.host.store().access_state(route.group);
   const bool is_read_outdated =
-      shared.has_changed_since(*guard_) &&
-      read_detail::is_read_outdated(shared, *guard_, *command,
+      shared.has_changed_since(*access_state_) &&
+      read_detail::is_read_outdated(shared, *access_state_, *command,
                                     std::vector<std::string_view>(args.begin(), args.end()), route);
-  if (std::exchange(disk_read_replica_id_, 0) == replica_number() && !is_read_outdated) return true;
+  if (std::exchange(disk_read_generation_, 0) == replica_generation() && !is_read_outdated)
+    return true;
   reply.clear();
   retry_args_.clear();
   is_read_outdated ? wait_for_available_keys() : wait_until_readable();
@@ -731,8 +756,8 @@ inline bool ReadRequest::validate_disk_read_or_restart() {
 }
 
 inline void ReadRequest::advance_time_and_retry(OperationType type) {
-  if (++time_advance_count_ > kMaxTimeAdvances) return failed(Refusal::kNotLeader);
-  requests.note(*this, RequestEvent::Kind::kExpire);
+  if (++time_advance_count_ > kMaxTimeAdvances) return on_failed(Refusal::kNotLeader);
+  requests.record_trace_event(*this, RequestEvent::Kind::kExpire);
   Operation operation;
   operation.type = type;
   pending_operation_ = PendingOperation::kTimeEntry;
@@ -742,42 +767,45 @@ inline void ReadRequest::advance_time_and_retry(OperationType type) {
 inline void ReadRequest::read_remotely() {
   std::string body = protobuf::encode<proto::RemoteRead>(RemoteRead{
       std::string(command->name), args, protocol == resp::Protocol::kResp3, route.database,
-      route.slot, route.scope, std::string(command->has(kScripting) ? requests.permissions() : ""),
-      may_wait(), has_waited(), route.routing_epoch, script_tracking.has_value()});
+      route.slot, route.scope,
+      std::string(command->has_flag(kScripting) ? requests.permissions() : ""),
+      is_blocking_command(), has_blocked(), route.routing_epoch, script_tracking.has_value()});
   pending_operation_ = PendingOperation::kRemoteRead;
   requests.host.store().read_remotely(route.group, requests.last_write(route.group),
                                       std::move(body), *this);
 }
 
 inline void ReadRequest::handle_remote_reply(std::string_view answer) {
-  if (requests.has_queued_before(*this)) return wait_for(WaitReason::kEarlierRequest);
+  if (requests.has_earlier_queued_request(*this))
+    return retry_later_or_refuse(WaitReason::kEarlierRequest);
   RemoteReply taken;
-  if (!protobuf::decode<proto::RemoteReply>(answer, taken)) return failed(Refusal::kNotLeader);
+  if (!protobuf::decode<proto::RemoteReply>(answer, taken)) return on_failed(Refusal::kNotLeader);
   if (!taken.reply.empty()) {
     reply = std::move(taken.reply);
     script_report_ = std::move(taken.called);
     return finish_or_block();
   }
-  if (!may_wait() || !arity_fits(*command, taken.args.size())) return failed(Refusal::kNotLeader);
+  if (!is_blocking_command() || !has_valid_arity(*command, taken.args.size()))
+    return on_failed(Refusal::kNotLeader);
   args = std::move(taken.args);
   block_on_empty_result();
 }
 
-inline void ReadRequest::failed(Refusal refusal) {
-  if (refusal == Refusal::kRetry) return wait_for(WaitReason::kGuard);
+inline void ReadRequest::on_failed(Refusal refusal) {
+  if (refusal == Refusal::kRetry) return retry_later_or_refuse(WaitReason::kKeyLockedOrMoved);
   // Treat an unknown outcome as kNotLeader, so that the read can be retried. This is safe, because
   // a read's log entry changes no key.
   if (refusal == Refusal::kUnknown) refusal = Refusal::kNotLeader;
-  if (keep_waiting(refusal)) return;
+  if (try_stay_blocked(refusal)) return;
   const bool is_local_read = requests.session.read_only && !route.is_forwarded;
   const bool may_repeat =
-      refusal == Refusal::kNotLeader && !is_local_read && requests.forwards(route);
+      refusal == Refusal::kNotLeader && !is_local_read && requests.should_forward(route);
   if (!may_repeat) return refuse(refusal);
-  wait_for(WaitReason::kLeader);
+  retry_later_or_refuse(WaitReason::kLeader);
 }
 
 inline void ReadRequest::on_finish() {
-  if (!refused) requests.remember_script_keys(script_tracking, script_report_);
+  if (!refusal_reason) requests.track_script_keys(script_tracking, script_report_);
   --requests.reads_in_flight;
   if (is_watch()) {
     --requests.watches_in_flight;
@@ -795,9 +823,9 @@ inline bool ReadRequest::start_recording_deletions() {
   const auto is_unsure = [](const WatchedKey& watched) {
     return !watched.token.is_present && watched.token.watch_index == Index{};
   };
-  if (std::ranges::none_of(watched_keys(args, reply), is_unsure)) return false;
+  if (std::ranges::none_of(parse_watch_reply(args, reply), is_unsure)) return false;
   reply.clear();
-  advance_time_and_retry(OperationType::kKeepRemovals);
+  advance_time_and_retry(OperationType::kTrackRemovals);
   return true;
 }
 

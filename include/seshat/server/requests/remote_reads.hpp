@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/remote_reads.hpp - executes reads for clients of nodes that have no replica.
 //
-//   the client's node    ReadRequest ── RemoteRead ──>  answer() ──> a ReadRequest of its own
+//   the client's node    ReadRequest ── RemoteRead ──>  execute_read() ──> a ReadRequest of its own
 //                        the reply  <── RemoteReply ──────────────────┘
 //
 // The client's node has checked the permissions. It also keeps watched keys, and waits for keys.
@@ -30,29 +30,29 @@
 namespace seshat {
 
 // Executes the reads that other nodes forward because they have no replica of the shard.
-class RemoteReads final : public RemoteReader, private ConnectionHost {
+class RemoteReadExecutor final : public RemoteReader, private ConnectionHost {
  public:
-  explicit RemoteReads(ConnectionHost& server) : server_(server) {}
+  explicit RemoteReadExecutor(ConnectionHost& server) : server_(server) {}
 
   // Executes the encoded read request `body`, and passes the reply to `waiter`.
-  void answer(GroupId group, const std::string& body, Waiter& waiter) override {
+  void execute_read(GroupId group, const std::string& body, Waiter& waiter) override {
     RemoteRead read;
     const bool ok =
         protobuf::decode<proto::RemoteRead>(body, read) && read.database < kMaxDatabases;
-    const Command* command = ok ? find_full_name(all_commands(), read.command) : nullptr;
+    const Command* command = ok ? find_by_full_name(all_commands(), read.command) : nullptr;
     if (ok && read.command == versioned_read::kCommand.name) command = &versioned_read::kCommand;
-    if (command == nullptr || !command->is_read() || !arity_fits(*command, read.args.size())) {
-      return waiter.failed(Refusal::kNotLeader);
+    if (command == nullptr || !command->is_read() || !has_valid_arity(*command, read.args.size())) {
+      return waiter.on_failed(Refusal::kNotLeader);
     }
     ConnectionHost& host = *this;
     const std::uint64_t id = ++last_client_id_;
     Client& client = clients_.try_emplace(id, host, id, std::move(read), waiter).first->second;
-    auto& request = client.requests.add<ServedRead>(command, 0, 0, client);
+    auto& request = client.requests.add<ForwardedReadRequest>(command, 0, 0, client);
     request.route = {group, client.read.slot,         client.read.database, client.read.scope,
                      true,  client.read.routing_epoch};
     request.args = std::move(client.read.args);
     if (client.read.tracks_keys) request.script_tracking = 0;
-    request.readable();
+    request.on_readable();
   }
   // Frees the state of answered reads. Call it in each iteration of the event loop.
   void free_answered_reads() {
@@ -74,31 +74,32 @@ class RemoteReads final : public RemoteReader, private ConnectionHost {
     RemoteRead read;
     Waiter& waiter;
     Session session;
-    Requests::Replies replies;
-    Requests requests;
-    Reads reads{requests};
+    InFlightRequests::Replies replies;
+    InFlightRequests requests;
+    ReadExecutor reads{requests};
   };
 
   // A read that this node executes for a client of another node.
-  class ServedRead final : public ReadRequest {
+  class ForwardedReadRequest final : public ReadRequest {
    public:
-    ServedRead(Requests& client_requests, const Command* request_command, Client& client)
+    ForwardedReadRequest(InFlightRequests& client_requests, const Command* request_command,
+                         Client& client)
         : ReadRequest(client_requests, request_command, client.reads), client_(client) {}
 
-    [[nodiscard]] bool may_wait() const override { return client_.read.may_wait; }
-    [[nodiscard]] bool has_waited() const override { return client_.read.has_waited; }
-    void begin_waiting() override { requests.finish(*this); }
-    void failed(Refusal refusal) override {
+    [[nodiscard]] bool is_blocking_command() const override { return client_.read.may_wait; }
+    [[nodiscard]] bool has_blocked() const override { return client_.read.has_waited; }
+    void block_on_keys() override { requests.finish(*this); }
+    void on_failed(Refusal refusal) override {
       refusal_ = refusal;
       requests.finish(*this);
     }
     void on_finish() override {
-      if (refusal_) return client_.waiter.failed(*refusal_);
+      if (refusal_) return client_.waiter.on_failed(*refusal_);
       if (!reply.empty()) args.clear();
       Outcome outcome{Outcome::Kind::kReply};
       outcome.reply = protobuf::encode<proto::RemoteReply>(
           RemoteReply{std::exchange(reply, {}), std::move(args), std::move(script_report_)});
-      client_.waiter.done(outcome);
+      client_.waiter.on_done(outcome);
     }
 
    private:

@@ -42,13 +42,13 @@ struct Route {
   KeyScope scope = {};
   bool is_forwarded = false;        // whether a follower must forward instead of redirecting
   std::uint64_t routing_epoch = 0;  // version of the routing table that gave this route
-  std::uint64_t groups = 0;         // bitmask of the shards if the keys span several; else 0
+  std::uint64_t group_mask = 0;     // bitmask of the shards if the keys span several; else 0
 
   // Returns whether `test` is true for any Raft group that the request is routed to.
   template <class Test>
-  [[nodiscard]] bool any_group(Test test) const {
-    if (groups == 0) return test(group);
-    for (std::uint64_t left = groups; left != 0; left &= left - 1) {
+  [[nodiscard]] bool any_group_matches(Test test) const {
+    if (group_mask == 0) return test(group);
+    for (std::uint64_t left = group_mask; left != 0; left &= left - 1) {
       if (test(GroupId{static_cast<std::uint64_t>(std::countr_zero(left))})) return true;
     }
     return false;
@@ -66,39 +66,40 @@ class Router {
   // Returns whether every shard gets a copy of the request, in which case no Router is needed.
   [[nodiscard]] static bool is_for_all_shards(const RoutingTable& routing, const Command& command,
                                               std::uint32_t database) {
-    if (!SplitCommand::is_broadcast_command(command) || routing.has_one_owner()) return false;
-    return command.reach == Reach::kEverything || routing.is_sharded(database) ||
-           (command.reach == Reach::kCode && command.is_write());
+    if (!SplitCommand::is_broadcast_command(command) || routing.is_unsharded_cluster())
+      return false;
+    return command.access_scope == AccessScope::kEverything || routing.is_sharded(database) ||
+           (command.access_scope == AccessScope::kStoredScripts && command.is_write());
   }
 
   // Returns the route that runs a broadcast write, such as FLUSHALL, as one transaction over all
   // shards. Returns nullopt if each shard runs the command separately. SCRIPT LOAD runs separately
   // to avoid locks, because it is frequent and idempotent.
-  [[nodiscard]] static std::optional<Route> atomic_route(const ReplicatedStore& store,
-                                                         const Command& command) {
-    if (!command.is_write() || command.reach == Reach::kCode || command.has(kAdmin) ||
-        store.cluster_version() < ClusterVersion::k1_1)
+  [[nodiscard]] static std::optional<Route> atomic_broadcast_route(const ReplicatedStore& store,
+                                                                   const Command& command) {
+    if (!command.is_write() || command.access_scope == AccessScope::kStoredScripts ||
+        command.has_flag(kAdmin) || store.cluster_version() < ClusterVersion::k1_1)
       return std::nullopt;
     Route to{kFirstDataGroup, 0, 0, {KeyScope::Kind::kNone}, true, store.routing().routing_epoch()};
     for (const GroupId group : store.routing().data_groups())
-      to.groups |= std::uint64_t{1} << group.value;
+      to.group_mask |= std::uint64_t{1} << group.value;
     return to;
   }
 
   // Adds the keys of a single command.
   Router& add(const Command& command, Args args) {
     add_keys(command, args, true);
-    if (command.reach != Reach::kKeys && !SplitCommand::is_broadcast_command(command))
+    if (command.access_scope != AccessScope::kKeys && !SplitCommand::is_broadcast_command(command))
       add_command_scope(command, args);
     return *this;
   }
   // Adds the watched keys and all queued commands of a transaction.
   Router& add(const TransactionQueue& transaction) {
-    for (const WatchedKey& watched : transaction.watched())
+    for (const WatchedKey& watched : transaction.watched_keys())
       add_watched_key(watched.key, watched.token);
     std::uint32_t database = session_.database;
     for (const auto& [command, words] : transaction.commands()) {
-      if (command->has(kSelectsDatabase)) {
+      if (command->has_flag(kSelectsDatabase)) {
         database = connection_commands::selectable_database(session_, words[1]).value_or(database);
       }
       const std::vector<std::string_view> args(words.begin(), words.end());
@@ -114,16 +115,16 @@ class Router {
   }
 
   // Returns whether the request would fail if database 0 were sharded.
-  [[nodiscard]] bool crosses_slots() const { return !error_if_sharded_.empty(); }
+  [[nodiscard]] bool crosses_slots() const { return !cross_slot_error_.empty(); }
   // Returns whether the request would fail in any cluster with more than one shard.
-  [[nodiscard]] bool crosses_databases() const { return !error_if_many_shards_.empty(); }
+  [[nodiscard]] bool crosses_databases() const { return !cross_database_error_.empty(); }
   // Returns why the request can't be executed, or an empty string if route() is valid.
   [[nodiscard]] std::string_view error() const {
-    if (!routing_.is_known())
+    if (!routing_.has_shard_map())
       return "CLUSTERDOWN no leader is known, because this node is joining the cluster";
-    if (routing_.has_one_owner()) return {};
-    return crosses_databases() || !routing_.is_sharded(0) ? error_if_many_shards_
-                                                          : error_if_sharded_;
+    if (routing_.is_unsharded_cluster()) return {};
+    return crosses_databases() || !routing_.is_sharded(0) ? cross_database_error_
+                                                          : cross_slot_error_;
   }
   // Returns the route for the commands and keys that were added so far.
   [[nodiscard]] Route route() const {
@@ -132,14 +133,15 @@ class Router {
     Route to{routing_.shard_of(database_, slot),
              slot,
              database_,
-             {routing_.scope_of(database_)},
-             session_.is_forwarded,
+             {routing_.key_scope_for(database_)},
+             session_.wants_forwarding,
              routing_.routing_epoch()};
     if (to.scope.kind == Kind::kAll) return to;
     // Forward requests for a migrating slot instead of redirecting them. Nodes learn of a migration
     // at different times, so they would redirect the client to each other.
     const std::optional<Move>& move = routing_.map().move;
-    if (database_ != 0 || !first_slot_ || other_shards_mask_ != 0 || (move && move->keys.has(slot)))
+    if (database_ != 0 || !first_slot_ || other_shards_mask_ != 0 ||
+        (move && move->keys.contains(slot)))
       to.is_forwarded = true;
     if (to.scope.kind == Kind::kDatabase) return to;
     if (!first_slot_) to.group = kFirstDataGroup;
@@ -147,7 +149,7 @@ class Router {
                : other_shards_mask_ != 0 ? KeyScope{Kind::kEachSlot}
                                          : KeyScope{Kind::kSlot, slot};
     const std::uint64_t groups = other_shards_mask_ | std::uint64_t{1} << to.group.value;
-    if (!std::has_single_bit(groups)) to.groups = groups;
+    if (!std::has_single_bit(groups)) to.group_mask = groups;
     return to;
   }
 
@@ -169,22 +171,24 @@ class Router {
       const Slot slot = slot_of(key);
       add_slot(slot);
       if (!first) first = slot;
-      if (slot == *first || database_ != 0 || key_scope::is_divisible(command)) return;
-      if (!is_outside_multi || command.name != "msetnx") error_if_sharded_ = key_scope::kCrossSlot;
+      if (slot == *first || database_ != 0 || key_scope::can_split_by_shard(command)) return;
+      if (!is_outside_multi || command.name != "msetnx")
+        cross_slot_error_ = key_scope::kCrossSlotError;
     });
   }
   // Records the slot that the command names, if any, and the errors that the command would cause in
   // a sharded cluster.
   void add_command_scope(const Command& command, Args args) {
-    if (command.reach == Reach::kSlot) add_slot_from_text(args[2]);
-    if (const auto why = key_scope::shard_scope_error(command, args, true); !why.empty())
-      return void(error_if_many_shards_ = why);
-    if (const auto why = key_scope::shard_scope_error(command, args, database_ != 0); !why.empty())
-      error_if_sharded_ = why;
+    if (command.access_scope == AccessScope::kSlot) add_slot_from_text(args[2]);
+    if (const auto why = key_scope::cross_shard_error(command, args, true); !why.empty())
+      return void(cross_database_error_ = why);
+    if (const auto why = key_scope::cross_shard_error(command, args, database_ != 0); !why.empty())
+      cross_slot_error_ = why;
   }
   // Records that the request uses `database`. Using two databases is an error with several shards.
   void add_database(std::uint32_t database) {
-    if (has_database_ && database != database_) error_if_many_shards_ = key_scope::kTwoDatabases;
+    if (has_database_ && database != database_)
+      cross_database_error_ = key_scope::kCrossDatabaseError;
     has_database_ = true;
     database_ = database;
   }
@@ -210,9 +214,9 @@ class Router {
   std::uint64_t other_shards_mask_ =
       0;  // bitmask of the shards of all slots other than first_slot_
   // The error that the request gets if database 0 is sharded, or an empty string.
-  std::string_view error_if_sharded_;
+  std::string_view cross_slot_error_;
   // The error that the request gets if the cluster has several shards, or an empty string.
-  std::string_view error_if_many_shards_;
+  std::string_view cross_database_error_;
 };
 
 // Returns whether SSUBSCRIBE to `channel` must be redirected to another node. As in Redis Cluster,
@@ -221,8 +225,8 @@ class Router {
 [[nodiscard]] inline bool is_channel_on_other_node(const ReplicatedStore& store,
                                                    const Session& session,
                                                    std::string_view channel) {
-  return store.routing().is_sharded(session.database) && !session.is_forwarded &&
-         store.redirects(store.routing().shard_of(0, slot_of(channel)), true);
+  return store.routing().is_sharded(session.database) && !session.wants_forwarding &&
+         store.would_redirect_write(store.routing().shard_of(0, slot_of(channel)), true);
 }
 
 }  // namespace seshat

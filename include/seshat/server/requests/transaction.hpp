@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/transaction.hpp - MULTI and EXEC, and scripts.
 //
-//   MULTI, commands ──> queue() ──> EXEC ──> one log entry with the watched keys and the commands
+//   MULTI, commands ──> queue_command() ──> EXEC ──> one log entry with the watched keys and the commands
 //                                            that access keys ──> done() ──> all replies
 //
 // Local commands, such as PING, run after the entry was applied. In the log, a script is a
@@ -36,12 +36,12 @@
 namespace seshat {
 
 // An EXEC request with its queued commands.
-class TransactionRequest final : public LoggedRequest {
+class TransactionRequest final : public ReplicatedRequest {
  public:
-  using Commands = std::vector<TransactionQueue::Queued>;
+  using Commands = std::vector<TransactionQueue::QueuedCommand>;
 
-  TransactionRequest(Requests& connection_requests, const Command* exec, Commands commands)
-      : LoggedRequest(connection_requests, exec),
+  TransactionRequest(InFlightRequests& connection_requests, const Command* exec, Commands commands)
+      : ReplicatedRequest(connection_requests, exec),
         commands_(std::move(commands)),
         changes_session_(std::ranges::any_of(commands_, [](const auto& queued) {
           // AUTH and HELLO, which change the session, are recognized by their flag kNoAuth.
@@ -55,7 +55,7 @@ class TransactionRequest final : public LoggedRequest {
   // so a key that moves to another shard counts as changed.
   void record_watched_key_shards(const std::vector<WatchedKey>& watched) {
     for (const auto& [key, token, group] : watched)
-      watched_key_shards_.emplace_back(unit_of(token.database, slot_of(key)), group);
+      watched_key_shards_.emplace_back(key_unit_of(token.database, slot_of(key)), group);
   }
   [[nodiscard]] bool has_watched_key_moved() const {
     return std::ranges::any_of(watched_key_shards_, [this](const auto& each) {
@@ -64,16 +64,16 @@ class TransactionRequest final : public LoggedRequest {
   }
   // Retries the transaction, or aborts it if a watched key has moved to another shard.
   void restart() override {
-    if (has_watched_key_moved()) return answer({Outcome::Kind::kNone});
-    LoggedRequest::restart();
+    if (has_watched_key_moved()) return finish_with_outcome({Outcome::Kind::kNone});
+    ReplicatedRequest::restart();
   }
 
   void on_finish() override {
     if (changes_session_) --requests.session_changes_in_flight;
     Commands().swap(commands_);
-    LoggedRequest::on_finish();
+    ReplicatedRequest::on_finish();
   }
-  void answer(const Outcome& outcome) override {
+  void finish_with_outcome(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kReply) {
       build_exec_reply(outcome.reply);
     } else {
@@ -84,7 +84,7 @@ class TransactionRequest final : public LoggedRequest {
   }
 
  private:
-  [[nodiscard]] bool is_possible_outcome(const Outcome& outcome) const override {
+  [[nodiscard]] bool is_valid_outcome(const Outcome& outcome) const override {
     const auto count = std::ranges::count_if(
         commands_, [](const auto& queued) { return queued.command->accesses_keys(); });
     return kv::is_valid_outcome(outcome, true, static_cast<std::size_t>(count));
@@ -93,7 +93,7 @@ class TransactionRequest final : public LoggedRequest {
   // replies are discarded.
   void on_replies_lost() override {
     for (const auto& [queued, words] : commands_) {
-      if (!queued->has(kPublishes)) continue;
+      if (!queued->has_flag(kPublishes)) continue;
       const std::vector<std::string_view> arguments(words.begin(), words.end());
       std::string unused_reply;
       queued->local({*queued, arguments, requests.session, requests.host.control(), unused_reply});
@@ -122,14 +122,14 @@ class TransactionRequest final : public LoggedRequest {
       } else {
         run_local(*queued, words);
         local_bytes += reply.size() - begin;
-        if (!queued->has(kFast) && !queued->has(kRepliesWithPush))
+        if (!queued->has_flag(kFast) && !queued->has_flag(kRepliesWithPush))
           local_bytes += kSlowCommandCostBytes;
       }
       const std::string_view command_reply = std::string_view(reply).substr(begin);
-      requests.host.control().stats.count_nested(queued->name, 1,
-                                                 command_reply.starts_with('-') ? 1 : 0);
+      requests.host.control().stats.record_nested_calls(queued->name, 1,
+                                                        command_reply.starts_with('-') ? 1 : 0);
       if (command_reply.starts_with('-'))
-        requests.host.control().stats.count_error(command_reply.substr(1));
+        requests.host.control().stats.record_error(command_reply.substr(1));
     }
   }
   // Executes a queued command that this node answers without Raft, such as HELLO.
@@ -137,13 +137,13 @@ class TransactionRequest final : public LoggedRequest {
     Session& session = requests.session;
     const std::vector<std::string_view> arguments(words.begin(), words.end());
     // Check the permission again, because a subscription outlives the transaction.
-    if (queued.has(kSubscribes) && session.permissions) {
-      const Verdict verdict = session.permissions->check(queued, arguments);
+    if (queued.has_flag(kSubscribes) && session.permissions) {
+      const AclCheckResult verdict = session.permissions->check(queued, arguments);
       if (!verdict.is_allowed()) {
-        return writer().error(acl_commands::no_permission_text(session, verdict, queued.name));
+        return writer().error(acl_commands::no_permission_error(session, verdict, queued.name));
       }
     }
-    if (queued.has(kRepliesWithPush)) requests.replies.order_before_messages(*this);
+    if (queued.has_flag(kRepliesWithPush)) requests.replies.set_message_barrier(*this);
     queued.local({queued, arguments, session, requests.host.control(), reply});
     // HELLO also sets the protocol of the transaction's remaining replies.
     if (queued.name == "hello") protocol = session.protocol;
@@ -157,39 +157,42 @@ class TransactionRequest final : public LoggedRequest {
 };
 
 // Executes the transactions and scripts of one connection.
-class Transactions {
+class TransactionExecutor {
  public:
-  Transactions(Requests& requests, Reads& reads) : requests_(requests), reads_(reads) {}
+  TransactionExecutor(InFlightRequests& requests, ReadExecutor& reads)
+      : requests_(requests), read_executor_(reads) {}
 
   // Queues a command that follows MULTI, or refuses it and marks the transaction as failed.
-  void queue(const Command& command, Args args) {
+  void queue_command(const Command& command, Args args) {
     TransactionQueue& transaction = requests_.session.transaction;
     const std::size_t max_bytes = requests_.host.limits().max_request_size_bytes;
     std::string problem;
     const bool mutes_replies =
         command.name == "client|reply";  // CLIENT REPLY would leave gaps in the reply of EXEC
     if (command.kind == CommandKind::kAdmin ||
-        !command.may_be_nested(requests_.host.store().cluster_version()) || mutes_replies) {
+        !command.is_allowed_in_transaction(requests_.host.store().cluster_version()) ||
+        mutes_replies) {
       problem = "ERR Command not allowed inside a transaction";
-    } else if (command.has(kDenyOom) &&
-               requests_.host.store().disk_is_full(
+    } else if (command.has_flag(kDenyOom) &&
+               requests_.host.store().is_disk_full(
                    Router(requests_.routing, requests_.session).add(command, args).route().group)) {
-      problem = kDiskFull;
-    } else if (transaction.size_bytes() + TransactionQueue::size_of(args) > max_bytes) {
+      problem = kDiskFullError;
+    } else if (transaction.queued_commands_bytes() + TransactionQueue::command_size_bytes(args) >
+               max_bytes) {
       problem = "ERR request too large: " +
-                config::explain_limit("limits.max_request_size_bytes", max_bytes);
+                config::describe_exceeded_limit("limits.max_request_size_bytes", max_bytes);
     }
     if (!problem.empty()) {
-      if (!transaction.broken())
+      if (!transaction.must_abort())
         requests_.host.control().record_limit_error(requests_.session, command.name, problem);
-      transaction.mark_broken();
+      transaction.mark_for_abort();
       return requests_.reply_error(problem);
     }
-    transaction.queue(command, args);
+    transaction.queue_command(command, args);
     requests_.reply_at_once([&](std::string& out) { out += "+QUEUED\r\n"; });
   }
   // Executes EXEC. Requires that TransactionQueue::has_work() is true.
-  void run(const Command& exec) {
+  void run_exec(const Command& exec) {
     Session& session = requests_.session;
     TransactionQueue transaction = std::exchange(session.transaction, {});
     const std::optional<Route> to = requests_.route(transaction);
@@ -197,25 +200,26 @@ class Transactions {
     const std::string denied = permission_error_for(transaction);
     if (!denied.empty()) return requests_.reply_error(denied);
     const auto accesses_keys = [](const auto& queued) { return queued.command->accesses_keys(); };
-    const bool needs_entry = !transaction.watched().empty() ||
+    const bool needs_entry = !transaction.watched_keys().empty() ||
                              std::ranges::any_of(transaction.commands(), accesses_keys);
     std::vector<std::string> numbers;
-    Operation operation = operation_of(transaction, *to, numbers);
+    Operation operation = build_log_operation(transaction, *to, numbers);
     if (needs_entry && !requests_.require_lua_on_all_nodes(operation.type)) return;
-    const std::size_t size_bytes = transaction.size_bytes();
+    const std::size_t size_bytes = transaction.queued_commands_bytes();
     const std::size_t memory_bytes = transaction.memory_bytes();
-    const std::size_t values = values_in_replies(transaction);  // must precede take_commands()
+    const std::size_t values = max_values_in_replies(transaction);  // must precede take_commands()
     auto& request =
         requests_.add<TransactionRequest>(&exec, size_bytes, values, transaction.take_commands());
     requests_.replies.set_memory_usage(request, memory_bytes);
     request.route = *to;
-    if (!needs_entry) return request.answer({Outcome::Kind::kReply, 0, {}});
-    request.record_watched_key_shards(transaction.watched());
-    if (request.has_watched_key_moved()) return request.answer({Outcome::Kind::kNone});
+    if (!needs_entry) return request.finish_with_outcome({Outcome::Kind::kReply, 0, {}});
+    request.record_watched_key_shards(transaction.watched_keys());
+    if (request.has_watched_key_moved()) return request.finish_with_outcome({Outcome::Kind::kNone});
     for (const auto& [queued, words] : request.commands()) {
       const std::vector<std::string_view> args(words.begin(), words.end());
-      if (queued->accesses_keys()) requests_.remember_keys(*queued, args);
-      if (!request.script_tracking) request.script_tracking = requests_.track_script(*queued);
+      if (queued->accesses_keys()) requests_.track_read_keys(*queued, args);
+      if (!request.script_tracking)
+        request.script_tracking = requests_.script_tracking_time(*queued);
     }
     requests_.order_before_invalidations(request);
     request.propose(std::move(operation));
@@ -223,18 +227,18 @@ class Transactions {
   // Executes a script. Most scripts that only read are answered without a log entry.
   void run_script(const Command& command, Args args, const Route& to) {
     const bool may_read = command.read != nullptr && requests_.replies.empty();
-    if (may_read && requests_.host.store().readable(to.group, requests_.last_write(to.group),
-                                                    requests_.session.read_only)) {
-      if (reads_.answer_at_once(command, to, args) == Lookup::kFound) return;
+    if (may_read && requests_.host.store().can_read_now(to.group, requests_.last_write(to.group),
+                                                        requests_.session.read_only)) {
+      if (read_executor_.try_reply_from_memory(command, to, args) == Lookup::kFound) return;
     }
     TransactionQueue script;
-    script.queue(command, args);
+    script.queue_command(command, args);
     std::vector<std::string> numbers;
-    Operation operation = operation_of(script, to, numbers);
+    Operation operation = build_log_operation(script, to, numbers);
     if (!requests_.require_lua_on_all_nodes(operation.type)) return;
-    auto& request = requests_.add<WriteRequest>(&command, script.size_bytes(), 1);
+    auto& request = requests_.add<WriteRequest>(&command, script.queued_commands_bytes(), 1);
     request.route = to;
-    request.script_tracking = requests_.track_script(command);
+    request.script_tracking = requests_.script_tracking_time(command);
     requests_.order_before_invalidations(request);
     request.propose(std::move(operation));
   }
@@ -247,30 +251,30 @@ class Transactions {
     if (!session.permissions) return {};
     for (const auto& [command, words] : transaction.commands()) {
       const std::vector<std::string_view> args(words.begin(), words.end());
-      const Verdict verdict = session.permissions->check(*command, args);
+      const AclCheckResult verdict = session.permissions->check(*command, args);
       if (verdict.is_allowed()) continue;
       acl_commands::log_denial(requests_.host.control(), session, verdict, *command, args, "multi");
       return "EXECABORT Transaction discarded because of: " +
-             acl_commands::no_permission_text(session, verdict, command->name);
+             acl_commands::no_permission_error(session, verdict, command->name);
     }
     return {};
   }
   // Builds the Raft log operation for a transaction. `numbers` receives the text of numeric
   // arguments. The result points into `transaction` and `numbers`, so both must outlive it.
-  [[nodiscard]] Operation operation_of(const TransactionQueue& transaction, const Route& to,
-                                       std::vector<std::string>& numbers) const {
+  [[nodiscard]] Operation build_log_operation(const TransactionQueue& transaction, const Route& to,
+                                              std::vector<std::string>& numbers) const {
     const kv::Limits& limits = requests_.host.limits();
     std::vector<CommandInDatabase> commands;
     std::uint32_t database = requests_.session.database;
     bool has_scripts = false;
     for (const auto& [command, words] : transaction.commands()) {
-      if (command->has(kSelectsDatabase)) {
+      if (command->has_flag(kSelectsDatabase)) {
         database = connection_commands::selectable_database(requests_.session, words[1])
                        .value_or(database);
       }
       if (!command->accesses_keys()) continue;
       commands.push_back({database, &words});
-      has_scripts = has_scripts || command->has(kScripting);
+      has_scripts = has_scripts || command->has_flag(kScripting);
     }
     Operation operation;
     operation.type = has_scripts ? OperationType::kScripts : OperationType::kTransaction;
@@ -281,29 +285,29 @@ class Transactions {
       operation.max_key_size_bytes = limits.max_key_size_bytes;
       operation.permissions = requests_.permissions();
       operation.scope = to.scope;
-      operation.is_monitored = requests_.host.control().monitor.is_on();
-      operation.tracks_keys = requests_.session.tracking.remembers_reads() &&
+      operation.is_monitored = requests_.host.control().monitor.has_watchers();
+      operation.tracks_keys = requests_.session.tracking.should_track_read_keys() &&
                               requests_.host.store().cluster_version() >= ClusterVersion::k1_1;
     }
-    operation.arguments = write_transaction(transaction.watched(), commands, numbers);
+    operation.arguments = encode_transaction(transaction.watched_keys(), commands, numbers);
     return operation;
   }
   // Returns how many stored values the replies may contain. Stops counting when they would fill the
   // reply queue.
-  [[nodiscard]] std::size_t values_in_replies(const TransactionQueue& transaction) const {
+  [[nodiscard]] std::size_t max_values_in_replies(const TransactionQueue& transaction) const {
     const std::size_t enough =
-        Requests::Replies::kMaxReservedBytes / requests_.estimated_value_bytes() + 1;
+        InFlightRequests::Replies::kMaxReservedBytes / requests_.estimated_value_bytes() + 1;
     std::size_t values = 0;
     for (const auto& [command, words] : transaction.commands()) {
       if (values >= enough) break;
       const std::vector<std::string_view> args(words.begin(), words.end());
-      values += values_in_reply(*command, args);
+      values += max_values_in_reply(*command, args);
     }
     return values;
   }
 
-  Requests& requests_;
-  Reads& reads_;
+  InFlightRequests& requests_;
+  ReadExecutor& read_executor_;
 };
 
 }  // namespace seshat

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/write.hpp - SET and other commands that need a log entry.
 //
-//   run() ──> check the arguments ──> propose() ──> Raft, state machine ──> done() ──> reply
+//   run() ──> check the arguments ──> propose() ──> Raft, state machine ──> on_done() ──> reply
 //                                         ^             └─> no leader, or a locked key
 //                                         └── restart() <────────┘ the queue of server/requests.hpp
 //
@@ -33,65 +33,68 @@
 namespace seshat {
 
 // A request that is executed through a Raft log entry.
-class LoggedRequest : public Request {
+class ReplicatedRequest : public Request {
  public:
-  LoggedRequest(Requests& connection_requests, const Command* request_command)
+  ReplicatedRequest(InFlightRequests& connection_requests, const Command* request_command)
       : Request(connection_requests, request_command),
         may_be_slow_(SlowWriteLimiter::may_be_slow(*command)) {
-    requests.slow_write_limiter.begin(may_be_slow_);
+    requests.slow_write_limiter.begin_write(may_be_slow_);
   }
 
   // Proposes `operation` to the shards of the route. This object may be deleted before the call
   // returns.
   void propose(Operation operation) {
-    Requests& all = requests;
+    InFlightRequests& all = requests;
     const GroupId group = route.group;
 
-    if ((route.routing_epoch != 0 || !all.routing.has_one_owner()) && !order_in_pipeline(operation))
-      return wait_to_retry(codec::encode(operation), WaitReason::kEarlierRequest);
+    if ((route.routing_epoch != 0 || !all.routing.is_unsharded_cluster()) &&
+        !try_keep_pipeline_order(operation))
+      return retry_operation_later(codec::encode(operation), WaitReason::kEarlierRequest);
     save_for_retry(operation);
-    if (route.groups != 0)
-      return all.host.store().propose_multi_shard(operation, waited_ms(), *this);
-    const WriteMark mark_of_entry = all.host.store().propose(group, std::move(operation), *this);
+    if (route.group_mask != 0)
+      return all.host.store().propose_multi_shard(operation, retry_wait_ms(), *this);
+    const WriteTicket mark_of_entry = all.host.store().propose(group, std::move(operation), *this);
     if (mark_of_entry.was_refused()) return;
-    mark = mark_of_entry;
+    write_ticket = mark_of_entry;
     all.note_write(group, mark_of_entry);
   }
 
   // ---- Request
-  void done(const Outcome& outcome) override {
+  void on_done(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kRetry) return retry_after_shard_refusal(outcome);
-    if (route.groups != 0) record_multi_shard_commit();
-    requests.slow_write_limiter.learn(may_be_slow_, outcome.was_slow);
-    if (!outcome.called.empty())
-      record_script_calls(requests.host.control(), outcome.called, &requests.session);
+    if (route.group_mask != 0) record_multi_shard_commit();
+    requests.slow_write_limiter.adjust_limit(may_be_slow_, outcome.was_slow);
+    if (!outcome.called_commands.empty())
+      record_script_calls(requests.host.control(), outcome.called_commands, &requests.session);
     const bool is_reply = outcome.kind == Outcome::Kind::kReply;
     const bool was_undone =
         outcome.kind == Outcome::Kind::kNone || outcome.kind == Outcome::Kind::kTooLarge;
-    if (outcome.get<Index>() != Index{})
-      requests.host.control().note_script_published(route.group, outcome.get<Index>());
+    if (outcome.detail_as<Index>() != Index{})
+      requests.host.control().note_script_published(route.group, outcome.detail_as<Index>());
     if (!was_undone && (requests.is_disconnected || !is_reply)) on_replies_lost();
     if (requests.is_disconnected) return requests.finish(*this);
-    if (!was_undone) requests.remember_script_keys(script_tracking, outcome.called);
-    if (requests.session.tracking.skips_own_writes && mark.index != Index{}) {
-      requests.host.control().tracked_keys.note_write(route.group, mark.index, requests.session.id);
+    if (!was_undone) requests.track_script_keys(script_tracking, outcome.called_commands);
+    if (requests.session.tracking.skips_own_writes && write_ticket.index != Index{}) {
+      requests.host.control().tracked_keys.record_entry_writer(route.group, write_ticket.index,
+                                                               requests.session.id);
     }
-    if (mark.forwarded_id != 0 && !is_possible_outcome(outcome)) return failed(Refusal::kUnknown);
-    if (may_wait() && is_reply && is_null(outcome.reply)) return begin_waiting();
-    answer(outcome);
+    if (write_ticket.forwarded_id != 0 && !is_valid_outcome(outcome))
+      return on_failed(Refusal::kUnknown);
+    if (is_blocking_command() && is_reply && is_null_reply(outcome.reply)) return block_on_keys();
+    finish_with_outcome(outcome);
   }
-  void failed(Refusal refusal) override {
-    if (refusal == Refusal::kUnknown && mark.forwarded_id == 0) {
-      requests.forget_write(route.group, mark);
+  void on_failed(Refusal refusal) override {
+    if (refusal == Refusal::kUnknown && write_ticket.forwarded_id == 0) {
+      requests.forget_write(route.group, write_ticket);
     }
-    if (keep_waiting(refusal)) return;
+    if (try_stay_blocked(refusal)) return;
     if (refusal != Refusal::kNotLeader || retry_operation_.empty()) return refuse(refusal);
-    mark = {};
-    wait_for(WaitReason::kLeader);
+    write_ticket = {};
+    retry_later_or_refuse(WaitReason::kLeader);
   }
 
   void on_finish() override {
-    requests.slow_write_limiter.end(may_be_slow_);
+    requests.slow_write_limiter.end_write(may_be_slow_);
     std::string().swap(retry_operation_);
   }
 
@@ -114,30 +117,32 @@ class LoggedRequest : public Request {
     const bool is_exec = command->kind == CommandKind::kExec;
     const std::vector<std::string_view> words =
         is_exec ? operation.arguments : command_args_of(operation);
-    if (!reroute(is_exec ? router.add(*read_transaction(words)) : router.add(*command, words)))
+    if (!reroute(is_exec ? router.add(*decode_transaction(words)) : router.add(*command, words)))
       return;
     if (Router::is_for_all_shards(requests.routing, *command, route.database)) {
-      if (!runs_alone())
-        return wait_to_retry(codec::encode(operation), WaitReason::kEarlierRequest);
-      const std::optional<Route> to = Router::atomic_route(requests.host.store(), *command);
+      if (!is_retried_alone())
+        return retry_operation_later(codec::encode(operation), WaitReason::kEarlierRequest);
+      const std::optional<Route> to =
+          Router::atomic_broadcast_route(requests.host.store(), *command);
       if (!to) {
         set_state(State::kReplaced);
         return requests.rerun_as_multi_shard(*this, words);
       }
       route = *to;
     }
-    if (route.groups != 0 && !runs_alone())
-      return wait_to_retry(codec::encode(operation), WaitReason::kEarlierRequest);
+    if (route.group_mask != 0 && !is_retried_alone())
+      return retry_operation_later(codec::encode(operation), WaitReason::kEarlierRequest);
     if (has_scripts(operation.type)) operation.scope = route.scope;
-    if (may_wait()) (void)requests.host.store().reports().report_gained_keys(route.group);
+    if (is_blocking_command())
+      (void)requests.host.store().key_change_reports().start_tracking_ready_keys(route.group);
     propose(std::move(operation));
   }
 
   // Writes the reply and finishes the request.
-  virtual void answer(const Outcome& outcome) = 0;
+  virtual void finish_with_outcome(const Outcome& outcome) = 0;
   // Returns whether `outcome` is valid for this operation. The outcome of a forwarded write comes
   // from another node, and so must be checked.
-  [[nodiscard]] virtual bool is_possible_outcome(const Outcome& outcome) const {
+  [[nodiscard]] virtual bool is_valid_outcome(const Outcome& outcome) const {
     return kv::is_valid_outcome(outcome, false, 1);
   }
   // Called if the operation was executed, but the client will not get the replies of its commands.
@@ -147,8 +152,8 @@ class LoggedRequest : public Request {
   // Saves the operation for a retry, in case it is forwarded to a node that no longer leads.
   void save_for_retry(const Operation& operation) {
     constexpr std::size_t kMaxBytes = 1 << 20;
-    if (!requests.forwards(route)) return;
-    if (TransactionQueue::size_of(operation.arguments) > kMaxBytes) return;
+    if (!requests.should_forward(route)) return;
+    if (TransactionQueue::command_size_bytes(operation.arguments) > kMaxBytes) return;
     set_retry_operation(codec::encode(operation));
   }
   void set_retry_operation(std::string operation) {
@@ -160,18 +165,19 @@ class LoggedRequest : public Request {
   // ---- Many shards
   // Keeps pipelined writes in order: marks `operation` so that the shard refuses it if an earlier
   // write of the connection was refused. Returns false if the write must wait for earlier requests.
-  [[nodiscard]] bool order_in_pipeline(Operation& operation) {
+  [[nodiscard]] bool try_keep_pipeline_order(Operation& operation) {
     if (operation.type == OperationType::kUsers) return true;
-    const bool is_first = part != nullptr || requests.is_first(*this);
-    if (requests.has_queued_before(*this) || (route.groups != 0 && !is_first)) return false;
+    const bool is_first = reply_receiver != nullptr || requests.is_oldest_in_flight(*this);
+    if (requests.has_earlier_queued_request(*this) || (route.group_mask != 0 && !is_first))
+      return false;
     operation.routing_epoch = route.routing_epoch;
-    operation.awaits_locks = runs_alone() || part != nullptr;
+    operation.awaits_locks = is_retried_alone() || reply_receiver != nullptr;
     operation.ordered_since = is_first ? Index{} : requests.last_refused_index[route.group] + 1;
-    operation.pipeline =
-        operation.awaits_locks || route.groups != 0
-            ? 0
-            : 1 + static_cast<std::uint32_t>(requests.session.id % Guard::kPipelineBuckets);
-    if (route.groups == 0) return true;
+    operation.pipeline = operation.awaits_locks || route.group_mask != 0
+                             ? 0
+                             : 1 + static_cast<std::uint32_t>(requests.session.id %
+                                                              ShardAccessState::kConnectionBuckets);
+    if (route.group_mask == 0) return true;
     requests.delay_later_requests(*this);
     if (operation.max_transaction_size_bytes == 0)
       operation.max_transaction_size_bytes = requests.host.limits().max_transaction_size_bytes;
@@ -180,19 +186,19 @@ class LoggedRequest : public Request {
   void retry_after_shard_refusal(const Outcome& outcome) {
     if (!codec::decode_operation(outcome.reply)) return refuse(Refusal::kRetry);
     Index& last = requests.last_refused_index[route.group];
-    last = std::max(last, outcome.get<Index>());
-    wait_to_retry(outcome.reply, WaitReason::kGuard);
+    last = std::max(last, outcome.detail_as<Index>());
+    retry_operation_later(outcome.reply, WaitReason::kKeyLockedOrMoved);
   }
   // Saves the encoded `operation`, and queues the request for a retry.
-  void wait_to_retry(std::string operation, WaitReason reason) {
+  void retry_operation_later(std::string operation, WaitReason reason) {
     set_retry_operation(std::move(operation));
-    mark = {};
-    wait_for(reason);
+    write_ticket = {};
+    retry_later_or_refuse(reason);
   }
   // Records each involved shard's last transaction entry as a write of this client, so that the
   // client's later reads see the transaction.
   void record_multi_shard_commit() {
-    (void)route.any_group([this](GroupId group) {
+    (void)route.any_group_matches([this](GroupId group) {
       requests.note_write(group, requests.host.store().last_commit_step(group));
       return false;
     });
@@ -200,7 +206,7 @@ class LoggedRequest : public Request {
   // Returns the command name and arguments of an operation that holds a single command.
   [[nodiscard]] std::vector<std::string_view> command_args_of(const Operation& operation) const {
     const Args all = has_scripts(operation.type)
-                         ? read_transaction(operation.arguments)->commands.at(0).args
+                         ? decode_transaction(operation.arguments)->commands.at(0).args
                          : operation.arguments;
     std::vector<std::string_view> words(all.begin(), all.end());
     if (is_set_or_delete(operation.type)) words.insert(words.begin(), command->name);
@@ -212,28 +218,28 @@ class LoggedRequest : public Request {
 };
 
 // A write that consists of a single command.
-class WriteRequest : public LoggedRequest {
+class WriteRequest : public ReplicatedRequest {
  public:
-  using LoggedRequest::LoggedRequest;
+  using ReplicatedRequest::ReplicatedRequest;
   // Retries the write. A blocking write rebuilds its operation from `args`.
   void restart() override {
-    if (!may_wait()) return LoggedRequest::restart();
+    if (!is_blocking_command()) return ReplicatedRequest::restart();
     const std::vector<std::string_view> words(args.begin(), args.end());
     Operation operation = kv::operation_of(*command, words, requests.host.limits(), route.database);
-    operation.has_waited = has_waited();
+    operation.has_waited = has_blocked();
     restart_with(std::move(operation));
   }
   void on_finish() override {
     std::vector<std::string>().swap(args);
-    LoggedRequest::on_finish();
+    ReplicatedRequest::on_finish();
   }
 
  protected:
-  void answer(const Outcome& outcome) override {
+  void finish_with_outcome(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kReply && outcome.reply == kv::kValueTooLargeReply) {
       writer().error(kv::too_large_text(kv::TooLarge::kValue, requests.host.limits()));
-    } else if (route.groups != 0 && command->merge == ReplyMerge::kOneSucceeded &&
-               !requests.forwards() && SplitCommand::is_library_not_found(outcome.reply)) {
+    } else if (route.group_mask != 0 && command->merge == ReplyMergePolicy::kOneSucceeded &&
+               !requests.should_forward() && SplitCommand::is_library_not_found(outcome.reply)) {
       // A Redis Cluster client sends FUNCTION DELETE to every master. The first master deletes the
       // library in all shards, so "not found" counts as success.
       writer().simple_string("OK");
@@ -243,27 +249,28 @@ class WriteRequest : public LoggedRequest {
     }
     requests.finish(*this);
   }
-  [[nodiscard]] bool is_possible_outcome(const Outcome& outcome) const override {
-    return kv::is_valid_outcome(outcome, command->has(kScripting), 1);
+  [[nodiscard]] bool is_valid_outcome(const Outcome& outcome) const override {
+    return kv::is_valid_outcome(outcome, command->has_flag(kScripting), 1);
   }
 };
 
 // Executes the writes of one connection, except transactions.
-class Writes {
+class WriteExecutor {
  public:
-  Writes(Requests& requests, Reads& reads) : requests_(requests), reads_(reads) {}
+  WriteExecutor(InFlightRequests& requests, ReadExecutor& reads)
+      : requests_(requests), read_executor_(reads) {}
   // Executes a write command. Scripts are run by server/requests/transaction.hpp instead.
   void run(const Command& command, Args args, const Route& to) {
     Operation operation = kv::operation_of(command, args, requests_.host.limits(), to.database);
-    const std::size_t args_bytes = TransactionQueue::size_of(args);
-    const std::size_t values = values_in_reply(command, args);
+    const std::size_t args_bytes = TransactionQueue::command_size_bytes(args);
+    const std::size_t values = max_values_in_reply(command, args);
     if (const std::optional<std::uint64_t> wait_ms =
             blocking_timeout_ms(requests_, command, args)) {
-      auto& request = requests_.add<WaitingRequest<WriteRequest>>(&command, args_bytes, values);
+      auto& request = requests_.add<BlockingRequest<WriteRequest>>(&command, args_bytes, values);
       request.route = to;
       request.args.assign(args.begin(), args.end());
-      request.begin(*wait_ms);
-      if (are_awaited_keys_absent(request)) return request.begin_waiting();
+      request.register_awaited_keys(*wait_ms);
+      if (are_awaited_keys_absent(request)) return request.block_on_keys();
       request.propose(std::move(operation));
     } else {
       auto& request = requests_.add<WriteRequest>(&command, args_bytes, values);
@@ -282,25 +289,27 @@ class Writes {
     ReplicatedStore& store = requests_.host.store();
     const GroupId group = request.route.group;
     // This call turns on the reporting of keys that gain elements, if it was off.
-    const bool is_reported = store.reports().report_gained_keys(group);
+    const bool is_reported = store.key_change_reports().start_tracking_ready_keys(group);
     const std::vector<std::string_view> words(request.args.begin(), request.args.end());
-    return request.command->shares_with == nullptr &&  // not XREADGROUP: it fails on absent keys
-           is_reported && store.readable(group, requests_.last_write(group), false) &&
-           reads_.are_keys_absent(request.route, awaited_keys(*request.command, words));
+    return request.command->consumer_group_of ==
+               nullptr &&  // not XREADGROUP: it fails on absent keys
+           is_reported &&
+           store.can_read_now(group, requests_.last_write(group), false) &&
+           read_executor_.are_keys_absent(request.route, keys_to_block_on(*request.command, words));
   }
   // Wakes clients that are blocked on keys to which the command may add elements. String commands
   // are skipped, because the woken clients would only get WRONGTYPE.
   void wake_blocked_clients(const Command& command, Args args) {
     BlockedClients* clients = requests_.host.blocked_clients();
-    if (clients == nullptr || clients->count() == 0 || !command.has(kDenyOom)) return;
+    if (clients == nullptr || clients->count() == 0 || !command.has_flag(kDenyOom)) return;
     if (command.group == "string") return;
     for_each_key(command, args, [&](std::string_view key) {
-      clients->expect_elements(requests_.session.database, key);
+      clients->wake_for_proposed_write(requests_.session.database, key);
     });
   }
 
-  Requests& requests_;
-  Reads& reads_;
+  InFlightRequests& requests_;
+  ReadExecutor& read_executor_;
 };
 
 }  // namespace seshat

@@ -5,13 +5,13 @@
 //   DIR/<history>/node-2/next-piece                 all earlier pieces are synced
 //   DIR/<history>/node-2/end                        the timeline and the position at which they end
 //
-// Each restore and each recovery begins a history (sql::View::history_name).
+// Each restore and each recovery begins a history (sql::GroupView::history_name).
 //
 // Each node writes the pieces of the log, whatever its server does. So a change of the primary leaves
 // no gap, and the archive never has WAL that was undone. What a node has missed stays zero, and
 // sql/postgres/archived_wal.hpp takes it from the folders of other nodes.
 //
-// Threads: one calls run(), which blocks on the disks. Any thread calls the rest.
+// Threads: one calls archive_new_wal(), which blocks on the disks. Any thread calls the rest.
 #ifndef SESHAT_SQL_POSTGRES_ARCHIVE_HPP
 #define SESHAT_SQL_POSTGRES_ARCHIVE_HPP
 
@@ -34,37 +34,37 @@
 namespace seshat::postgres {
 
 // Copies all committed WAL to sql.archive_dir, for point-in-time recovery.
-class Archive {
+class WalArchiver {
  public:
   // How often the archiver's thread runs.
   static constexpr std::chrono::milliseconds kInterval{500};
 
   // Creates an archiver that writes to `directory` (sql.archive_dir). An empty path disables it.
-  Archive(std::string directory, sql::Group& group, Logger logger)
+  WalArchiver(std::string directory, sql::Group& group, Logger logger)
       : directory_(std::move(directory)),
         group_(group),
         logger_(std::move(logger)),
-        next_piece_to_archive_(directory_.empty() ? sql::Report::kNeedsNothing : 0) {}
+        next_piece_to_archive_(directory_.empty() ? sql::Report::kNoWalNeeded : 0) {}
 
-  void run() {
-    const sql::View view = group_.view();
-    if (!view.log.is_established || !view.history || view.log.next <= next_piece_to_archive_)
+  void archive_new_wal() {
+    const sql::GroupView view = group_.view();
+    if (!view.log.is_established || !view.recovery_id || view.log.next <= next_piece_to_archive_)
       return;
     if (lagging_since_ms_ == 0) lagging_since_ms_ = clock_.now_ms();
-    const Result<void> done = write(view);
+    const Result<void> done = write_and_sync_wal(view);
     if (done) lagging_since_ms_ = 0;
     const std::lock_guard lock(mutex_);
     problem_ = done ? "" : "the WAL can't be archived in sql.archive_dir: " + done.error().text;
   }
   // Returns the sequence number of the next WAL chunk to archive.
-  [[nodiscard]] std::uint64_t next_piece() const { return next_piece_to_archive_; }
+  [[nodiscard]] std::uint64_t next_piece_to_archive() const { return next_piece_to_archive_; }
   // Returns how long the oldest unarchived WAL has been waiting.
   [[nodiscard]] std::uint64_t lag_secs() const {
     const std::uint64_t since_ms = lagging_since_ms_;
     return since_ms == 0 ? 0 : (clock_.now_ms() - since_ms) / 1000;
   }
   // Returns how often WAL was skipped, leaving a gap in this node's archive.
-  [[nodiscard]] std::uint64_t gaps() const { return wal_gap_count_; }
+  [[nodiscard]] std::uint64_t wal_gap_count() const { return wal_gap_count_; }
   // Returns why archiving fails or lags, or an empty string if it works.
   [[nodiscard]] std::string problem() const {
     const std::lock_guard lock(mutex_);
@@ -76,31 +76,34 @@ class Archive {
  private:
   // Writes all new WAL from the Raft log to the archive and syncs it. Opens the folder each time,
   // because its file system may have been remounted.
-  [[nodiscard]] Result<void> write(const sql::View& view) {
+  [[nodiscard]] Result<void> write_and_sync_wal(const sql::GroupView& view) {
     Result<Directory> folder = Directory::open(directory_);
     for (const std::string& name :
          {view.history_name(), "node-" + std::to_string(view.self.value)}) {
-      if (folder) folder = Directory::open(folder->name_of(name));
+      if (folder) folder = Directory::open(folder->absolute_path(name));
     }
     if (!folder) return folder.error();
-    std::uint64_t next =
-        number_of(folder->read("next-piece"));  // 0 if somebody has emptied the folder
+    std::uint64_t next = parse_uint_or_zero(
+        folder->read_file("next-piece"));  // 0 if somebody has emptied the folder
     const bool has_gap = (next != 0 || next_piece_to_archive_ != 0) && next < view.log.first;
     std::string end;
     WalFiles files(*folder, "");
     for (next = std::max(next, view.log.first); next < view.log.next;) {
-      const auto pieces = group_.read(next);
+      const auto pieces = group_.read_wal(next);
       if (!pieces) return pieces.error();
       if (pieces->empty()) break;
-      for (const sql::Piece& piece : *pieces) {
+      for (const sql::WalPiece& piece : *pieces) {
         if (Result<void> written = files.write(piece); !written) return written;
       }
       next += pieces->size();
-      end = std::to_string(pieces->back().timeline) + " " + text_of(pieces->back().end());
+      end = std::to_string(pieces->back().timeline) + " " + format_lsn(pieces->back().end_lsn());
     }
     Result<void> done = files.sync();
-    if (done) done = folder->write("next-piece", std::to_string(next), Directory::Sync::kYes);
-    if (done && !end.empty()) done = folder->write("end", end, Directory::Sync::kNo);
+    if (done)
+      done =
+          folder->write_file_atomically("next-piece", std::to_string(next), Directory::Sync::kYes);
+    if (done && !end.empty())
+      done = folder->write_file_atomically("end", end, Directory::Sync::kNo);
     if (done) next_piece_to_archive_ = next;
     if (done && has_gap) {
       ++wal_gap_count_;

@@ -31,7 +31,8 @@ namespace seshat::postgres {
 [[nodiscard]] inline std::optional<Lsn> segment_start(std::string_view name) {
   if (name.size() != 24 || name.find_first_not_of("0123456789ABCDEF") != name.npos)
     return std::nullopt;
-  return (from_hex(name.substr(8, 8)) << 32) + from_hex(name.substr(16)) * kSegmentBytes;
+  return (parse_hex_prefix(name.substr(8, 8)) << 32) +
+         parse_hex_prefix(name.substr(16)) * kWalSegmentBytes;
 }
 
 // Returns the paths of the per-node folders in the archive folder `history`.
@@ -48,7 +49,7 @@ namespace seshat::postgres {
 
 // A reader of archived PostgreSQL WAL. It combines the archive folders of all nodes to bridge gaps
 // and damage.
-class ArchivedWal {
+class WalArchiveReader {
  public:
   // The position and kind of one WAL record.
   struct Record {
@@ -58,19 +59,19 @@ class ArchivedWal {
     bool is_prepare = false;      // the record is a PREPARE TRANSACTION
   };
 
-  [[nodiscard]] static Result<ArchivedWal> open(const std::vector<std::string>& folders);
+  [[nodiscard]] static Result<WalArchiveReader> open(const std::vector<std::string>& folders);
 
   // Returns the record at `position`, or nullopt if no folder has it complete and undamaged.
-  [[nodiscard]] std::optional<Record> read(Lsn position);
+  [[nodiscard]] std::optional<Record> read_record(Lsn position);
   // Returns the first record that can be found after `position`.
-  [[nodiscard]] std::optional<Record> find_after(Lsn position);
+  [[nodiscard]] std::optional<Record> find_record_after(Lsn position);
   // Returns whether the archive extends past the unreadable record at `position`. If so, the record
   // is damaged or missing, and is not just the unfinished end of the WAL.
   [[nodiscard]] bool has_wal_after(Lsn position);
-  // Assembles the WAL file that begins at `start`, taking each record from the folder where read()
+  // Assembles the WAL file that begins at `start`, taking each record from the folder where read_record()
   // found it.
-  [[nodiscard]] std::string segment(Lsn start);
-  // Returns the files whose bytes between `begin` and `end` differ from the records that read()
+  [[nodiscard]] std::string assemble_segment(Lsn start);
+  // Returns the files whose bytes between `begin` and `end` differ from the records that read_record()
   // found.
   [[nodiscard]] std::set<std::string> damaged_files(Lsn begin, Lsn end);
 
@@ -80,25 +81,26 @@ class ArchivedWal {
     return found == timeline_ends_.end() ? latest_timeline_ : found->first;
   }
   // Returns the name of the WAL file that contains `position`.
-  [[nodiscard]] std::string file_at(Lsn position) const {
-    return segment_name(timeline_at(position), position);
+  [[nodiscard]] std::string segment_name_at(Lsn position) const {
+    return segment_file_name(timeline_at(position), position);
   }
   // Returns the contents of PostgreSQL's history file for `timeline`.
-  [[nodiscard]] std::string history_of(std::uint32_t timeline) const {
+  [[nodiscard]] std::string timeline_history_text(std::uint32_t timeline) const {
     std::string text;
     for (const auto& [parent, end] : timeline_ends_) {
-      if (parent < timeline) text += std::to_string(parent) + "\t" + text_of(end) + "\tarchived\n";
+      if (parent < timeline)
+        text += std::to_string(parent) + "\t" + format_lsn(end) + "\tarchived\n";
     }
     return text;
   }
 
  private:
-  static constexpr std::size_t kHeaderBytes = 24;
+  static constexpr std::size_t kRecordHeaderBytes = 24;
 
   // One node's archive folder, with its open file and cached page. The last element of sources_ has
   // no folder: it overlays the pages of all folders, to read records that no single folder has in
   // full.
-  struct Source {
+  struct SourceFolder {
     std::string folder;
     std::string name = {};  // name of the open `file`
     FileHandle file{};
@@ -107,9 +109,9 @@ class ArchivedWal {
   };
 
   // Returns the page that contains `position`. Missing bytes are zero.
-  [[nodiscard]] std::string_view page(Source& source, Lsn position);
+  [[nodiscard]] std::string_view read_page(SourceFolder& source, Lsn position);
   // Reads the WAL record at `position` from `source`. Returns nullopt if it is missing or damaged.
-  [[nodiscard]] std::optional<Record> read_from(Source& source, Lsn position);
+  [[nodiscard]] std::optional<Record> read_record_from(SourceFolder& source, Lsn position);
   [[nodiscard]] bool has_valid_page_header(std::string_view page, Lsn at) const;
   static void parse_record_head(std::string_view head, Record& record);
   [[nodiscard]] static std::uint64_t read_uint(std::string_view bytes, std::size_t at,
@@ -117,12 +119,12 @@ class ArchivedWal {
     return read_little_endian(bytes.substr(std::min(at, bytes.size()), size));
   }
   // Rounds `position` up to a multiple of `unit`.
-  [[nodiscard]] static Lsn aligned(Lsn position, Lsn unit = 8) {
+  [[nodiscard]] static Lsn align_up(Lsn position, Lsn unit = 8) {
     return (position + unit - 1) / unit * unit;
   }
 
   // The archive folders from which WAL is read; see Source.
-  std::vector<Source> sources_;
+  std::vector<SourceFolder> sources_;
   std::size_t current_source_ = 0;
   std::map<Lsn, std::size_t> source_by_start_lsn_ = {
       {0, 0}};  // start of a WAL range -> index in sources_
@@ -130,11 +132,11 @@ class ArchivedWal {
   std::set<Lsn> segment_starts_;
   std::uint32_t latest_timeline_ = 0;  // the latest timeline
   // The WAL position at which each earlier timeline ends, by timeline number.
-  Forks timeline_ends_;
+  TimelineSwitchPoints timeline_ends_;
   // The end of the archived WAL: the highest (timeline, position) in any node's file "end". It is
   // zero for archives of Seshat 1.0, which have no such file.
   std::pair<std::uint64_t, Lsn> archive_end_;
-  std::uint64_t magic_ = 0;  // page magic number, which depends on PostgreSQL's version
+  std::uint64_t page_magic_ = 0;  // page magic number, which depends on PostgreSQL's version
 };
 
 // =================================================================================================
@@ -143,25 +145,27 @@ class ArchivedWal {
 
 // Indexes the WAL files in `folders`. Timeline history files have no checksum, so the content that
 // most folders agree on is used.
-inline Result<ArchivedWal> ArchivedWal::open(const std::vector<std::string>& folders) {
-  ArchivedWal wal;
-  std::map<std::uint32_t, std::map<Forks, int>> histories;
+inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::string>& folders) {
+  WalArchiveReader wal;
+  std::map<std::uint32_t, std::map<TimelineSwitchPoints, int>> histories;
   std::set<std::uint32_t> timelines;
   for (const std::string& folder : folders) {
-    const std::string end = contents_of(folder + "/end");
+    const std::string end = read_file_or_empty(folder + "/end");
     if (const auto words = split(end, " "); words.size() == 2)
-      wal.archive_end_ = std::max(wal.archive_end_, {number_of(words[0]), lsn_of(words[1])});
+      wal.archive_end_ =
+          std::max(wal.archive_end_, {parse_uint_or_zero(words[0]), parse_lsn(words[1])});
     const auto names = backup::list_folder(folder);
     if (!names) return names.error();
     for (const std::string& name : *names) {
-      const auto timeline = static_cast<std::uint32_t>(from_hex(name.substr(0, 8)));
+      const auto timeline = static_cast<std::uint32_t>(parse_hex_prefix(name.substr(0, 8)));
       if (const auto start = segment_start(name)) {
         wal.segment_starts_.insert(*start);
         timelines.insert(timeline);
       }
-      const Forks forks = name == history_name(timeline)
-                              ? parse_timeline_history(contents_of(backup::join_path(folder, name)))
-                              : Forks();
+      const TimelineSwitchPoints forks =
+          name == history_file_name(timeline)
+              ? parse_timeline_history(read_file_or_empty(backup::join_path(folder, name)))
+              : TimelineSwitchPoints();
       if (!forks.empty()) ++histories[timeline][forks];
     }
     wal.sources_.push_back({folder});
@@ -177,52 +181,54 @@ inline Result<ArchivedWal> ArchivedWal::open(const std::vector<std::string>& fol
   return wal;
 }
 
-inline std::string_view ArchivedWal::page(Source& source, Lsn position) {
+inline std::string_view WalArchiveReader::read_page(SourceFolder& source, Lsn position) {
   const std::pair at(timeline_at(position), position - position % kPageBytes);
   if (std::exchange(source.cached_page_position, at) == at && !source.page.empty())
     return source.page;
   source.page.assign(kPageBytes, '\0');
   if (source.folder.empty()) {
-    for (Source& other : std::span(sources_).first(sources_.size() - 1))
-      std::ranges::transform(source.page, page(other, position), source.page.begin(),
+    for (SourceFolder& other : std::span(sources_).first(sources_.size() - 1))
+      std::ranges::transform(source.page, read_page(other, position), source.page.begin(),
                              [](char a, char b) { return a != 0 ? a : b; });
     return source.page;
   }
-  if (const std::string name = file_at(position); name != source.name) {
+  if (const std::string name = segment_name_at(position); name != source.name) {
     source.name = name;
     source.file = FileHandle(::open((source.folder + "/" + name).c_str(),
                                     O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
   }
   if (::pread(source.file.fd(), source.page.data(), kPageBytes,
-              static_cast<off_t>(at.second % kSegmentBytes)) < 0)
+              static_cast<off_t>(at.second % kWalSegmentBytes)) < 0)
     source.page.assign(kPageBytes, '\0');
   return source.page;
 }
 
-inline bool ArchivedWal::has_valid_page_header(std::string_view page, Lsn at) const {
+inline bool WalArchiveReader::has_valid_page_header(std::string_view page, Lsn at) const {
   constexpr std::uint64_t kLongHeaderFlag = 2;
-  const bool is_first = at % kSegmentBytes == 0;
-  if (is_first && (read_uint(page, 32, 4) != kSegmentBytes || read_uint(page, 36, 4) != kPageBytes))
+  const bool is_first = at % kWalSegmentBytes == 0;
+  if (is_first &&
+      (read_uint(page, 32, 4) != kWalSegmentBytes || read_uint(page, 36, 4) != kPageBytes))
     return false;
   return read_uint(page, 8, 8) == at && read_uint(page, 4, 4) == timeline_at(at) &&
          read_uint(page, 2, 2) < 16 &&
          ((read_uint(page, 2, 2) & kLongHeaderFlag) != 0) == is_first &&
-         (magic_ == 0 || read_uint(page, 0, 2) == magic_);
+         (page_magic_ == 0 || read_uint(page, 0, 2) == page_magic_);
 }
 
-inline std::optional<ArchivedWal::Record> ArchivedWal::read_from(Source& source, Lsn position) {
+inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record_from(
+    SourceFolder& source, Lsn position) {
   constexpr std::uint64_t kContinuationFlag = 1;
   // Page flag: a crash left the previous record unfinished.
   constexpr std::uint64_t kAbortedRecordFlag = 8;
   constexpr std::size_t kParsedPrefixBytes = 64;
   const std::uint64_t length =
-      read_uint(page(source, position), skip_page_header(position) % kPageBytes, 4);
-  if (length < kHeaderBytes) return std::nullopt;
+      read_uint(read_page(source, position), skip_page_header(position) % kPageBytes, 4);
+  if (length < kRecordHeaderBytes) return std::nullopt;
   std::string head;
   std::uint32_t checksum = 0;
   Lsn at = position;
   for (std::uint64_t done = 0; done < length;) {
-    std::string_view bytes = page(source, at);
+    std::string_view bytes = read_page(source, at);
     if (at % kPageBytes == 0) {
       const std::uint64_t flags = read_uint(bytes, 2, 2);
       if (!has_valid_page_header(bytes, at)) return std::nullopt;
@@ -235,46 +241,47 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::read_from(Source& source,
     }
     bytes = bytes.substr(at % kPageBytes, length - done);
     head += bytes.substr(0, kParsedPrefixBytes - head.size());
-    checksum = crc32c(
-        bytes.substr(done < kHeaderBytes ? std::min<std::size_t>(kHeaderBytes - done, bytes.size())
-                                         : 0),
-        checksum);
+    checksum =
+        crc32c(bytes.substr(done < kRecordHeaderBytes
+                                ? std::min<std::size_t>(kRecordHeaderBytes - done, bytes.size())
+                                : 0),
+               checksum);
     done += bytes.size();
     at += bytes.size();
   }
   if (crc32c(std::string_view(head).substr(0, 20), checksum) != read_uint(head, 20, 4))
     return std::nullopt;
-  if (magic_ == 0) magic_ = read_uint(source.page, 0, 2);
-  Record record{skip_page_header(position), aligned(at)};
+  if (page_magic_ == 0) page_magic_ = read_uint(source.page, 0, 2);
+  Record record{skip_page_header(position), align_up(at)};
   parse_record_head(head, record);
   return record;
 }
 
 // Fills in `record` from `head`, the first bytes of a WAL record. In a commit record, the commit
 // time directly follows a few short headers, because there are no block references.
-inline void ArchivedWal::parse_record_head(std::string_view head, Record& record) {
-  constexpr std::uint64_t kYear2000Us = 946'684'800'000'000;
+inline void WalArchiveReader::parse_record_head(std::string_view head, Record& record) {
+  constexpr std::uint64_t kPostgresEpochUs = 946'684'800'000'000;
   enum : std::uint8_t { kXlog = 0, kTransaction = 1 };
   enum : std::uint8_t { kCommit = 0x00, kPrepare = 0x10, kCommitPrepared = 0x30, kSwitch = 0x40 };
   enum : std::uint8_t { kTopLevel = 252, kOrigin = 253, kShortData = 255 };
   const std::uint64_t info = read_uint(head, 16, 1);
   if (read_uint(head, 17, 1) == kXlog && (info & 0xf0) == kSwitch)
-    record.next = aligned(record.next, kSegmentBytes);
+    record.next = align_up(record.next, kWalSegmentBytes);
   if (read_uint(head, 17, 1) != kTransaction) return;
   record.is_prepare = (info & 0x70) == kPrepare;
   if ((info & 0x70) != kCommit && (info & 0x70) != kCommitPrepared) return;
-  std::size_t at = kHeaderBytes;
+  std::size_t at = kRecordHeaderBytes;
   if (read_uint(head, at, 1) == kOrigin) at += 3;
   if (read_uint(head, at, 1) == kTopLevel) at += 5;
   record.commit_us =
-      kYear2000Us + read_uint(head, at + (read_uint(head, at, 1) == kShortData ? 2 : 5), 8);
+      kPostgresEpochUs + read_uint(head, at + (read_uint(head, at, 1) == kShortData ? 2 : 5), 8);
 }
 
-inline std::optional<ArchivedWal::Record> ArchivedWal::read(Lsn position) {
+inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record(Lsn position) {
   const std::size_t first = current_source_ + 1 == sources_.size() ? 0 : current_source_;
   for (std::size_t i = 0; i < sources_.size(); ++i) {
     const std::size_t source = (first + i) % sources_.size();
-    const std::optional<Record> record = read_from(sources_[source], position);
+    const std::optional<Record> record = read_record_from(sources_[source], position);
     if (!record) continue;
     if (std::exchange(current_source_, source) != source) source_by_start_lsn_[position] = source;
     return record;
@@ -285,19 +292,19 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::read(Lsn position) {
 // Searches page by page for the first readable record after `position`. Stops at archive_end_,
 // because later WAL may have been archived during the read. Only the first page that a node
 // archived can lack a header; there the search starts at the first nonzero byte.
-inline std::optional<ArchivedWal::Record> ArchivedWal::find_after(Lsn position) {
+inline std::optional<WalArchiveReader::Record> WalArchiveReader::find_record_after(Lsn position) {
   for (const Lsn start : segment_starts_) {
-    for (Lsn at = std::max(start, position - position % kPageBytes); at < start + kSegmentBytes;
+    for (Lsn at = std::max(start, position - position % kPageBytes); at < start + kWalSegmentBytes;
          at += kPageBytes) {
       if (archive_end_.second != 0 && at >= archive_end_.second) return std::nullopt;
-      const std::string_view bytes = page(sources_.back(), at);
+      const std::string_view bytes = read_page(sources_.back(), at);
       const std::size_t used = bytes.find_first_not_of('\0');
       if (used == bytes.npos) continue;
       const Lsn first = has_valid_page_header(bytes, at)
-                            ? aligned(record_end(at, read_uint(bytes, 16, 4)))
+                            ? align_up(record_end(at, read_uint(bytes, 16, 4)))
                             : at + used / 8 * 8;
       if (first <= position || first >= at + kPageBytes) continue;
-      if (const std::optional<Record> record = read(first)) return record;
+      if (const std::optional<Record> record = read_record(first)) return record;
     }
   }
   return std::nullopt;
@@ -305,48 +312,48 @@ inline std::optional<ArchivedWal::Record> ArchivedWal::find_after(Lsn position) 
 
 // Returns whether the archive extends past the unreadable record at `position`. The record's length
 // field may be damaged, so this function also searches for a later record.
-inline bool ArchivedWal::has_wal_after(Lsn position) {
+inline bool WalArchiveReader::has_wal_after(Lsn position) {
   for (Lsn at = skip_page_header(position) + 8; at % kPageBytes != 0 && at < archive_end_.second;
        at += 8) {
-    if (read(at)) return true;
+    if (read_record(at)) return true;
   }
   const std::uint64_t length =
-      read_uint(page(sources_.back(), position), skip_page_header(position) % kPageBytes, 4);
-  return record_end(position, std::max<std::uint64_t>(length, kHeaderBytes)) <=
+      read_uint(read_page(sources_.back(), position), skip_page_header(position) % kPageBytes, 4);
+  return record_end(position, std::max<std::uint64_t>(length, kRecordHeaderBytes)) <=
              archive_end_.second ||
-         find_after(position);
+         find_record_after(position);
 }
 
-inline std::string ArchivedWal::segment(Lsn start) {
+inline std::string WalArchiveReader::assemble_segment(Lsn start) {
   std::string bytes;
-  bytes.reserve(kSegmentBytes);
-  for (Lsn at = start; at < start + kSegmentBytes; at = start + bytes.size()) {
+  bytes.reserve(kWalSegmentBytes);
+  for (Lsn at = start; at < start + kWalSegmentBytes; at = start + bytes.size()) {
     const auto next = source_by_start_lsn_.upper_bound(at);
     Lsn end = next == source_by_start_lsn_.end() ? at + kPageBytes : next->first;
     if (const auto fork = timeline_ends_.find(timeline_at(at)); fork != timeline_ends_.end())
       end = std::min(end, fork->second);
-    bytes += page(sources_[std::prev(next)->second], at).substr(at % kPageBytes, end - at);
+    bytes += read_page(sources_[std::prev(next)->second], at).substr(at % kPageBytes, end - at);
   }
   return bytes;
 }
 
-inline std::set<std::string> ArchivedWal::damaged_files(Lsn begin, Lsn end) {
+inline std::set<std::string> WalArchiveReader::damaged_files(Lsn begin, Lsn end) {
   std::set<std::string> files;
   std::string good_segment;
   for (Lsn at = begin; at < end && sources_.size() > 2;) {
-    if (good_segment.empty() || at % kSegmentBytes == 0)
-      good_segment = segment(at - at % kSegmentBytes);
+    if (good_segment.empty() || at % kWalSegmentBytes == 0)
+      good_segment = assemble_segment(at - at % kWalSegmentBytes);
     const auto fork = timeline_ends_.find(timeline_at(at));
-    const Lsn size = std::min({end, aligned(at + 1, kPageBytes),
+    const Lsn size = std::min({end, align_up(at + 1, kPageBytes),
                                fork == timeline_ends_.end() ? end : fork->second}) -
                      at;
     const std::string_view expected =
-        std::string_view(good_segment).substr(at % kSegmentBytes, size);
-    for (Source& source : std::span(sources_).first(sources_.size() - 1)) {
-      const std::string_view found = page(source, at).substr(at % kPageBytes, size);
+        std::string_view(good_segment).substr(at % kWalSegmentBytes, size);
+    for (SourceFolder& source : std::span(sources_).first(sources_.size() - 1)) {
+      const std::string_view found = read_page(source, at).substr(at % kPageBytes, size);
       if (found != expected &&
           !std::ranges::equal(found, expected, [](char a, char b) { return a == 0 || a == b; }))
-        files.insert(source.folder + "/" + file_at(at));
+        files.insert(source.folder + "/" + segment_name_at(at));
     }
     at += size;
   }

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/base_backup.hpp - produces the backup of the database (backup/sql_file.hpp), on any node.
 //
-//   read() ...   pg_basebackup's archive, then the WAL files that are complete
-//   pause()      stops the outbox, and chooses the moment of the backup
-//   resume()
-//   read() ...   the WAL up to that moment; after it, the last file has zeros
+//   read_next_chunk() ...   pg_basebackup's archive, then the WAL files that are complete
+//   pause_outbox()      stops the outbox, and chooses the moment of the backup
+//   resume_outbox()
+//   read_next_chunk() ...   the WAL up to that moment; after it, the last file has zeros
 //
 // A temporary replication slot keeps the WAL on the primary in the meantime.
 //
@@ -40,13 +40,13 @@ class BaseBackup {
  public:
   // Starts a backup of the primary. `name` must be unique among backups, and consist of letters and
   // digits.
-  [[nodiscard]] static Result<std::unique_ptr<BaseBackup>> begin(const Home& home,
+  [[nodiscard]] static Result<std::unique_ptr<BaseBackup>> begin(const PostgresHome& home,
                                                                  const std::string& bin,
                                                                  const std::string& name,
                                                                  const std::string& history) {
     auto primary = Connection::open(home, {Port::kPrimary});
     if (!primary) return primary.error();
-    const auto slot = (*primary)->row(
+    const auto slot = (*primary)->query_row(
         "SELECT pg_current_wal_flush_lsn(), pg_walfile_name(pg_current_wal_insert_lsn()) FROM "
         "pg_create_physical_replication_slot('backup_" +
             name + "', true, true)",
@@ -54,36 +54,38 @@ class BaseBackup {
     if (!slot) return slot.error();
     std::array<int, 2> ends{};
     if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
-      return system_error("no backup can begin");
+      return error_from_errno("no backup can begin");
     auto backup = std::make_unique<BaseBackup>(*std::move(primary), FileHandle(ends[0]));
     const FileHandle child_socket(ends[1]);
-    backup->timeline_ = static_cast<std::uint32_t>(from_hex((*slot)[1].substr(0, 8)));
-    backup->next_segment_start_ = lsn_of((*slot)[0]) / kSegmentBytes * kSegmentBytes;
-    backup->set_output(backup::tar_member(
-        backup::kWalOriginFileName, history + " " + text_of(backup->next_segment_start_) + "\n"));
-    backup->program_.emplace(
-        home,
-        Program::Options{{bin + "/pg_basebackup", "--pgdata=-", "--format=tar", "--wal-method=none",
-                          "--no-manifest", "--checkpoint=fast", "--host=" + home.child_path(),
-                          "--port=" + std::to_string(static_cast<int>(Port::kPrimary)),
-                          "--username=" + std::string(kAdmin)},
-                         {},
-                         child_socket.fd()});
-    backup->program_->send(0);  // signal 0 only waits until the child has started with its socket
+    backup->timeline_ = static_cast<std::uint32_t>(parse_hex_prefix((*slot)[1].substr(0, 8)));
+    backup->next_segment_start_ = parse_lsn((*slot)[0]) / kWalSegmentBytes * kWalSegmentBytes;
+    backup->set_output(
+        backup::encode_tar_member(backup::kWalOriginFileName,
+                                  history + " " + format_lsn(backup->next_segment_start_) + "\n"));
+    backup->pg_basebackup_.emplace(
+        home, Subprocess::Options{
+                  {bin + "/pg_basebackup", "--pgdata=-", "--format=tar", "--wal-method=none",
+                   "--no-manifest", "--checkpoint=fast", "--host=" + home.subprocess_path(),
+                   "--port=" + std::to_string(static_cast<int>(Port::kPrimary)),
+                   "--username=" + std::string(kSuperuserName)},
+                  {},
+                  child_socket.fd()});
+    backup->pg_basebackup_->send_signal(
+        0);  // signal 0 only waits until the child has started with its socket
     return backup;
   }
   BaseBackup(std::unique_ptr<Connection> primary, FileHandle archive)
-      : primary_(std::move(primary)), tar_socket_(std::move(archive)) {}
+      : primary_connection_(std::move(primary)), tar_socket_(std::move(archive)) {}
 
   // Returns the next bytes of the backup. After the first empty result, the caller must call
-  // pause() and resume(), and then read on. The next empty result ends the backup.
-  [[nodiscard]] Result<std::string> read() {
-    constexpr std::size_t kPieceBytes = 1 << 20;
+  // pause_outbox() and resume_outbox(), and then read on. The next empty result ends the backup.
+  [[nodiscard]] Result<std::string> read_next_chunk() {
+    constexpr std::size_t kChunkBytes = 1 << 20;
     Result<void> taken;
-    if (output_.empty() && program_) taken = read_tar_stream(kPieceBytes);
+    if (output_.empty() && pg_basebackup_) taken = read_tar_stream(kChunkBytes);
     if (output_.empty() && taken) taken = read_segment();
     if (!taken) return taken.error();
-    std::string piece = output_.substr(sent_bytes_, kPieceBytes);
+    std::string piece = output_.substr(sent_bytes_, kChunkBytes);
     sent_bytes_ += piece.size();
     if (sent_bytes_ == output_.size()) set_output({});
     return piece;
@@ -91,20 +93,20 @@ class BaseBackup {
 
   // Pauses the outbox (Redis commands queued by SQL), and records the current WAL position as the
   // end of the backup.
-  [[nodiscard]] Result<void> pause(const Home& home) {
+  [[nodiscard]] Result<void> pause_outbox(const PostgresHome& home) {
     auto paused = Connection::open(home, {Port::kPrimary, std::string(kKeysDatabase)});
     if (!paused) return paused.error();
     pause_connection_ = *std::move(paused);
-    const auto now = primary_->row("SELECT pg_current_wal_insert_lsn()");
+    const auto now = primary_connection_->query_row("SELECT pg_current_wal_insert_lsn()");
     if (!now) return now.error();
-    end_lsn_ = lsn_of(now->front());
-    return primary_->await_wal_in_raft_log();
+    end_lsn_ = parse_lsn(now->front());
+    return primary_connection_->await_wal_in_raft_log();
   }
-  // Resumes the outbox (Redis commands queued by SQL) after pause(). Fails if the pause ended early
+  // Resumes the outbox (Redis commands queued by SQL) after pause_outbox(). Fails if the pause ended early
   // because its connection broke.
-  [[nodiscard]] Result<void> resume() {
+  [[nodiscard]] Result<void> resume_outbox() {
     const std::unique_ptr<Connection> paused = std::move(pause_connection_);
-    return paused ? paused->run("") : Error{"this backup has not paused"};
+    return paused ? paused->execute("") : Error{"this backup has not paused"};
   }
   [[nodiscard]] bool is_complete() const {
     return end_lsn_ && next_segment_start_ >= *end_lsn_ && output_.empty();
@@ -126,50 +128,52 @@ class BaseBackup {
     return {};
   }
   [[nodiscard]] Result<void> finish_tar_stream() {
-    Result<void> ended =
-        program_->wait(std::chrono::seconds(10)).value_or(Error{"pg_basebackup does not end"});
+    Result<void> ended = pg_basebackup_->wait_for_exit(std::chrono::seconds(10))
+                             .value_or(Error{"pg_basebackup does not end"});
     if (!ended) return ended;
-    program_.reset();
+    pg_basebackup_.reset();
     if (timeline_ == 1) return {};
     const Result<std::string> history =
-        primary_->read_wal_file(history_name(timeline_), kSegmentBytes);
+        primary_connection_->read_wal_file(history_file_name(timeline_), kWalSegmentBytes);
     if (!history) return history.error();
-    output_ += backup::tar_member("pg_wal/" + history_name(timeline_), *history);
+    output_ += backup::encode_tar_member("pg_wal/" + history_file_name(timeline_), *history);
     return {};
   }
 
   // Reads the next WAL file into output_. The base backup begins with a checkpoint, so it needs no
   // WAL from before begin().
   [[nodiscard]] Result<void> read_segment() {
-    const auto flushed = primary_->row("SELECT pg_current_wal_flush_lsn()");
+    const auto flushed = primary_connection_->query_row("SELECT pg_current_wal_flush_lsn()");
     if (!flushed) return flushed.error();
-    const Lsn end = end_lsn_.value_or(lsn_of(flushed->front()) / kSegmentBytes * kSegmentBytes);
+    const Lsn end =
+        end_lsn_.value_or(parse_lsn(flushed->front()) / kWalSegmentBytes * kWalSegmentBytes);
     while (output_.empty() && next_segment_start_ < end) {
-      const std::string name = segment_name(timeline_, next_segment_start_);
-      Result<std::string> bytes =
-          primary_->read_wal_file(name, std::min(end - next_segment_start_, kSegmentBytes));
+      const std::string name = segment_file_name(timeline_, next_segment_start_);
+      Result<std::string> bytes = primary_connection_->read_wal_file(
+          name, std::min(end - next_segment_start_, kWalSegmentBytes));
       if (!bytes) return bytes.error();
-      next_segment_start_ += kSegmentBytes;
+      next_segment_start_ += kWalSegmentBytes;
       if (bytes->empty() && !has_read_wal_segment_) continue;
       if (bytes->empty()) return Error{"the primary does not have the WAL file " + name};
       has_read_wal_segment_ = true;
-      bytes->resize(kSegmentBytes);
-      set_output(backup::tar_member("pg_wal/" + name, *bytes));
+      bytes->resize(kWalSegmentBytes);
+      set_output(backup::encode_tar_member("pg_wal/" + name, *bytes));
     }
     return {};
   }
 
-  const std::unique_ptr<Connection> primary_;
+  const std::unique_ptr<Connection> primary_connection_;
   std::unique_ptr<Connection>
       pause_connection_;  // pauses the outbox for as long as this connection is open
   Socket tar_socket_;
-  std::optional<Program> program_;  // the pg_basebackup process; reset when its output ends
+  std::optional<Subprocess>
+      pg_basebackup_;  // the pg_basebackup process; reset when its output ends
   std::uint32_t timeline_ = 0;
   Lsn next_segment_start_ = 0;  // the next WAL file begins here
-  std::optional<Lsn> end_lsn_;  // WAL position at which the backup ends; set by pause()
+  std::optional<Lsn> end_lsn_;  // WAL position at which the backup ends; set by pause_outbox()
   bool has_read_wal_segment_ = false;
   std::string output_;
-  std::size_t sent_bytes_ = 0;  // bytes of output_ that read() has returned
+  std::size_t sent_bytes_ = 0;  // bytes of output_ that read_next_chunk() has returned
 };
 
 }  // namespace seshat::postgres

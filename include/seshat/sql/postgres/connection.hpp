@@ -30,28 +30,28 @@ namespace seshat::postgres {
 
 // The PostgreSQL superuser that Seshat connects as. It needs no password: only the node can reach
 // the socket, and the node refuses clients that use this name.
-inline constexpr std::string_view kAdmin = "seshat_admin";
+inline constexpr std::string_view kSuperuserName = "seshat_admin";
 
 // Formats a WAL position as PostgreSQL does: "16/B374D848".
-[[nodiscard]] inline std::string text_of(sql::Lsn position) {
+[[nodiscard]] inline std::string format_lsn(sql::Lsn position) {
   std::array<char, 24> text{};
   std::snprintf(text.data(), text.size(), "%X/%X", static_cast<unsigned>(position >> 32),
                 static_cast<unsigned>(position));
   return text.data();
 }
 // Parses the hex digits at the beginning of `text`. Returns 0 if there are none.
-[[nodiscard]] inline std::uint64_t from_hex(std::string_view text) {
+[[nodiscard]] inline std::uint64_t parse_hex_prefix(std::string_view text) {
   std::uint64_t number = 0;
   std::from_chars(text.data(), text.data() + text.size(), number, 16);
   return number;
 }
 // Parses a WAL position such as "16/B374D848".
-[[nodiscard]] inline sql::Lsn lsn_of(std::string_view text) {
-  return from_hex(text) << 32 | from_hex(text.substr(text.find('/') + 1));
+[[nodiscard]] inline sql::Lsn parse_lsn(std::string_view text) {
+  return parse_hex_prefix(text) << 32 | parse_hex_prefix(text.substr(text.find('/') + 1));
 }
 
 // Quotes `text` as an SQL string literal, or as an identifier if `quote` is '"'.
-[[nodiscard]] inline std::string in_quotes(std::string_view text, char quote = '\'') {
+[[nodiscard]] inline std::string quote_sql(std::string_view text, char quote = '\'') {
   std::string out(1, quote);
   for (const char c : text.substr(0, text.find('\0'))) out.append(c == quote ? 2 : 1, c);
   return out + quote;
@@ -72,7 +72,7 @@ inline constexpr std::string_view kAdmin = "seshat_admin";
 }
 
 // Parses a column value as a number. Returns 0 for NULL.
-[[nodiscard]] inline std::uint64_t number_of(std::string_view text) {
+[[nodiscard]] inline std::uint64_t parse_uint_or_zero(std::string_view text) {
   return parse_number<std::uint64_t>(text).value_or(0);
 }
 
@@ -88,8 +88,8 @@ class PgMessageReader {
   PgMessageReader& operator=(const PgMessageReader&) = delete;
 
   // Reads the next message. Returns false if the pipe has ended or the message is too long.
-  [[nodiscard]] bool next() {
-    while (unread_bytes_.empty() || !scanner_.next(unread_bytes_)) {
+  [[nodiscard]] bool read_next() {
+    while (unread_bytes_.empty() || !scanner_.read_next_message(unread_bytes_)) {
       unread_bytes_ = pipe_.read();
       if (unread_bytes_.empty()) return false;
     }
@@ -98,13 +98,15 @@ class PgMessageReader {
   [[nodiscard]] char type() const { return scanner_.type(); }
   [[nodiscard]] std::string_view body() const { return scanner_.body(); }
   // Returns the current message, including its type and length header.
-  [[nodiscard]] std::string bytes() const { return pgwire::Body().bytes(body()).message(type()); }
+  [[nodiscard]] std::string encoded_message() const {
+    return pgwire::MessageBuilder().add_bytes(body()).to_message(type());
+  }
   // Returns the bytes that were received but not parsed yet.
-  [[nodiscard]] std::string_view unread() const { return unread_bytes_; }
+  [[nodiscard]] std::string_view unread_bytes() const { return unread_bytes_; }
 
  private:
   Pipe& pipe_;
-  pgwire::Scanner scanner_;
+  pgwire::MessageScanner scanner_;
   const std::string initial_bytes_;
   std::string_view unread_bytes_;
 };
@@ -115,7 +117,7 @@ class Connection {
   using Row = std::vector<std::string>;  // NULL becomes an empty string
   using Rows = std::vector<Row>;
   struct Options {
-    Port port = Port::kServer;
+    Port port = Port::kLocalServer;
     std::string database = "postgres";
     bool is_for_replication = false;
     std::chrono::milliseconds timeout = {};  // timeout for each answer; 0: none
@@ -124,13 +126,13 @@ class Connection {
 
   // Connects as the superuser, overriding any session defaults that the database's owner has set.
   // `code` receives the SQLSTATE if the server refuses.
-  [[nodiscard]] static Result<std::unique_ptr<Connection>> open(const Home& home,
+  [[nodiscard]] static Result<std::unique_ptr<Connection>> open(const PostgresHome& home,
                                                                 const Options& options,
                                                                 std::string* code = nullptr) {
     Result<std::shared_ptr<Socket>> socket = home.connect(options.port);
     if (!socket) return socket.error();
     auto connection = std::make_unique<Connection>(*std::move(socket));
-    pgwire::Parameters parameters = {{"user", std::string(kAdmin)},
+    pgwire::Parameters parameters = {{"user", std::string(kSuperuserName)},
                                      {"database", options.database},
                                      {"application_name", "seshat"},
                                      {"client_encoding", "SQL_ASCII"},
@@ -150,8 +152,8 @@ class Connection {
     if (options.major >= 17) parameters["transaction_timeout"] = "0";
     constexpr std::chrono::seconds kStartTimeout{15};
     connection->socket().set_timeout(kStartTimeout);
-    Result<Rows> begun = connection->round_trip(pgwire::startup(parameters));
-    if (code != nullptr) *code = connection->code();
+    Result<Rows> begun = connection->round_trip(pgwire::encode_startup_message(parameters));
+    if (code != nullptr) *code = connection->sqlstate();
     if (begun && options.major != 0) {
       begun = connection->query(
           "SELECT set_config(name, boot_val, false) FROM pg_settings WHERE source = 'database'");
@@ -161,24 +163,24 @@ class Connection {
     return connection;
   }
   explicit Connection(std::shared_ptr<Socket> socket) : socket_(std::move(socket)) {}
-  ~Connection() { socket_->write_or_close(pgwire::Body().message('X')); }
+  ~Connection() { socket_->write_or_close(pgwire::MessageBuilder().to_message('X')); }
   Connection(const Connection&) = delete;
   Connection& operator=(const Connection&) = delete;
 
   // Runs the statements in `text` and returns all their rows. For a replication command, returns
   // when the server begins to stream.
   [[nodiscard]] Result<Rows> query(std::string_view text) {
-    return round_trip(pgwire::Body().text(text).message('Q'));
+    return round_trip(pgwire::MessageBuilder().add_cstring(text).to_message('Q'));
   }
   // Returns the SQLSTATE of the last query, or an empty string if the server sent no error.
-  [[nodiscard]] const std::string& code() const { return sqlstate_; }
+  [[nodiscard]] const std::string& sqlstate() const { return sqlstate_; }
   // Runs the SQL query `text`, and discards its rows.
-  [[nodiscard]] Result<void> run(std::string_view text) {
+  [[nodiscard]] Result<void> execute(std::string_view text) {
     const Result<Rows> rows = query(text);
     return rows ? Result<void>() : rows.error();
   }
   // Runs a query and returns its first row, which must have at least `columns` columns.
-  [[nodiscard]] Result<Row> row(std::string_view text, std::size_t columns = 1) {
+  [[nodiscard]] Result<Row> query_row(std::string_view text, std::size_t columns = 1) {
     Result<Rows> rows = query(text);
     if (!rows) return rows.error();
     if (rows->empty() || rows->front().size() < columns) return Error{"PostgreSQL has sent no row"};
@@ -187,22 +189,22 @@ class Connection {
   // Waits until the Raft log has all WAL that the primary has written so far, by making a
   // synchronous commit.
   [[nodiscard]] Result<void> await_wal_in_raft_log() {
-    return run("SELECT pg_logical_emit_message(true, 'seshat', '')");
+    return execute("SELECT pg_logical_emit_message(true, 'seshat', '')");
   }
   // Commits a dummy transaction without waiting for Raft. Returns the flushed WAL position.
-  [[nodiscard]] Result<sql::Lsn> commit_locally() {
+  [[nodiscard]] Result<sql::Lsn> flush_wal_locally() {
     const Result<Rows> rows = query(
         "BEGIN; SET LOCAL synchronous_commit = local; SELECT pg_logical_emit_message(true, "
         "'seshat', ''); COMMIT; SELECT pg_current_wal_flush_lsn()");
     if (!rows) return rows.error();
-    return lsn_of(rows->at(1).at(0));
+    return parse_lsn(rows->at(1).at(0));
   }
   // Returns the first `size_bytes` of a file in pg_wal, or an empty string if it does not exist.
-  [[nodiscard]] Result<std::string> read_wal_file(const std::string& name,
-                                                  std::uint64_t size_bytes = sql::kSegmentBytes) {
+  [[nodiscard]] Result<std::string> read_wal_file(
+      const std::string& name, std::uint64_t size_bytes = sql::kWalSegmentBytes) {
     const auto found =
-        row("SELECT 'x' || encode(pg_read_binary_file(" + in_quotes("pg_wal/" + name) + ", 0, " +
-            std::to_string(size_bytes) + ", true), 'hex')");
+        query_row("SELECT 'x' || encode(pg_read_binary_file(" + quote_sql("pg_wal/" + name) +
+                  ", 0, " + std::to_string(size_bytes) + ", true), 'hex')");
     if (!found) return found.error();
     const std::array<std::string_view, 1> word = {found->front()};
     return std::move(decode_hex_words(word).front());
@@ -210,7 +212,7 @@ class Connection {
 
   [[nodiscard]] Socket& socket() { return *socket_; }
   [[nodiscard]] const std::shared_ptr<Socket>& shared_socket() const { return socket_; }
-  [[nodiscard]] PgMessageReader& messages() { return messages_; }
+  [[nodiscard]] PgMessageReader& message_reader() { return message_reader_; }
 
  private:
   static constexpr std::size_t kMaxMessageBytes = 1 << 30;
@@ -220,11 +222,12 @@ class Connection {
     Rows rows;
     std::optional<Error> error;
     sqlstate_.clear();
-    for (const bool is_sent = socket_->write(request); is_sent && messages_.next();) {
-      const char type = messages_.type();
-      if (type == 'D') rows.push_back(row_of(messages_.body()));
-      if (type == 'E') error = Error{std::string(pgwire::field_of(messages_.body(), 'M'))};
-      if (type == 'E') sqlstate_ = pgwire::field_of(messages_.body(), 'C');
+    for (const bool is_sent = socket_->write(request); is_sent && message_reader_.read_next();) {
+      const char type = message_reader_.type();
+      if (type == 'D') rows.push_back(decode_data_row(message_reader_.body()));
+      if (type == 'E')
+        error = Error{std::string(pgwire::find_error_field(message_reader_.body(), 'M'))};
+      if (type == 'E') sqlstate_ = pgwire::find_error_field(message_reader_.body(), 'C');
       if (type == 'Z' || type == 'W')
         return error ? Result<Rows>(*error) : Result<Rows>(std::move(rows));
     }
@@ -232,18 +235,18 @@ class Connection {
     return error.value_or(Error{"PostgreSQL does not answer"});
   }
   // Decodes the body of a DataRow message.
-  [[nodiscard]] static Row row_of(std::string_view body) {
+  [[nodiscard]] static Row decode_data_row(std::string_view body) {
     pgwire::Reader in(body);
-    Row row(in.number(2));
+    Row row(in.read_integer(2));
     for (std::string& value : row) {
-      const std::uint64_t size_bytes = in.number(4);
-      if (size_bytes != 0xffffffff) value = in.bytes(size_bytes);
+      const std::uint64_t size_bytes = in.read_integer(4);
+      if (size_bytes != 0xffffffff) value = in.read_bytes(size_bytes);
     }
     return row;
   }
 
   std::shared_ptr<Socket> socket_;
-  PgMessageReader messages_{*socket_, kMaxMessageBytes};
+  PgMessageReader message_reader_{*socket_, kMaxMessageBytes};
   std::string sqlstate_;
 };
 

@@ -50,26 +50,26 @@
 namespace seshat::postgres {
 
 // Returns the command that makes the data directory `folder` from a backup on its standard input.
-[[nodiscard]] inline std::vector<std::string> unpack_command(const Home& home,
-                                                             const std::string& folder) {
+[[nodiscard]] inline std::vector<std::string> tar_extract_command(const PostgresHome& home,
+                                                                  const std::string& folder) {
   const char* tar = ::access("/usr/bin/tar", X_OK) == 0 ? "/usr/bin/tar" : "/bin/tar";
-  return {tar, "-x", "-m", "-B", "--ignore-zeros", "-f", "-", "-C", home.child_path(folder)};
+  return {tar, "-x", "-m", "-B", "--ignore-zeros", "-f", "-", "-C", home.subprocess_path(folder)};
 }
 
 // Creates this node's copy of the PostgreSQL database, with initdb, pg_basebackup or pg_rewind.
-class CopyMaker {
+class DataDirectoryBuilder {
  public:
   using CopyMethod = sql::Postgres::CopyMethod;
   struct Environment {
     const Config::Sql& config;
-    const Home& home;
+    const PostgresHome& home;
     Installation installation;
     Logger logger;
     const sql::Group& group;
     std::uint64_t reserve_bytes;  // disk space that must stay free
   };
 
-  CopyMaker(Environment environment, const sql::Postgres::CopyPlan& plan)
+  DataDirectoryBuilder(Environment environment, const sql::Postgres::CopyPlan& plan)
       : environment_(std::move(environment)),
         home_(environment_.home),
         plan_(plan),
@@ -80,14 +80,14 @@ class CopyMaker {
           if (!made) home_.remove("next");
           return made;
         })) {}
-  ~CopyMaker() { cancel(); }  // the destructor of result_ then joins the thread
-  CopyMaker(const CopyMaker&) = delete;
-  CopyMaker& operator=(const CopyMaker&) = delete;
+  ~DataDirectoryBuilder() { cancel(); }  // the destructor of result_ then joins the thread
+  DataDirectoryBuilder(const DataDirectoryBuilder&) = delete;
+  DataDirectoryBuilder& operator=(const DataDirectoryBuilder&) = delete;
 
   void cancel() {
     const std::lock_guard lock(mutex_);
     is_cancelled_ = true;
-    if (primary_) primary_->socket().close();
+    if (source_connection_) source_connection_->socket().close();
   }
   // Returns the WAL position that the new copy of the database has reached, or nullopt while
   // copying continues. The result can be taken only once.
@@ -102,79 +102,89 @@ class CopyMaker {
   [[nodiscard]] Result<Lsn> make_data_directory() {
     const CopyMethod method = plan_.method;
     if (method == CopyMethod::kCreate) {
-      const Result<void> made =
-          home_.has(backup::kRestoredSqlFile) ? unpack_restored_backup() : create();
-      for (const std::string_view name : {backup::kSqlTrailerName, backup::kWalOriginFileName})
+      const Result<void> made = home_.contains(backup::kRestoredSqlFile) ? unpack_restored_backup()
+                                                                         : create_with_initdb();
+      for (const std::string_view name : {backup::kSqlTrailerFileName, backup::kWalOriginFileName})
         home_.remove("next/" + std::string(name));
-      const Result<void> synced = made ? run("initdb", {"--sync-only", pgdata_option()}) : made;
+      const Result<void> synced =
+          made ? run_program("initdb", {"--sync-only", pgdata_option()}) : made;
       return synced ? Result<Lsn>(0) : synced.error();
     }
     if (Result<void> reached = connect_to_primary(); !reached) return reached.error();
-    Result<Lsn> copied = method == CopyMethod::kRewind ? rewind() : clone();
-    if (!copied && method == CopyMethod::kRewind && !is_cancelled_ && primary_->run("SELECT")) {
+    Result<Lsn> copied =
+        method == CopyMethod::kRewind ? rewind_data_directory() : clone_with_basebackup();
+    if (!copied && method == CopyMethod::kRewind && !is_cancelled_ &&
+        source_connection_->execute("SELECT")) {
       environment_.logger.warn("clones the database, because it can't be rewound",
                                {{"reason", copied.error().text}});
-      copied = clone();
+      copied = clone_with_basebackup();
     }
     if (!copied) return copied;
     if (Result<void> logged = plan_.from_replica ? fetch_wal() : await_wal_in_raft_log(); !logged)
       return logged.error();
-    const Result<void> marked = home_.write("next/standby.signal", {}, Home::Sync::kYes);
+    const Result<void> marked =
+        home_.write_file_atomically("next/standby.signal", {}, PostgresHome::Sync::kYes);
     return marked ? copied : marked.error();
   }
 
-  [[nodiscard]] std::string pgdata_option() const { return "--pgdata=" + home_.child_path("next"); }
+  [[nodiscard]] std::string pgdata_option() const {
+    return "--pgdata=" + home_.subprocess_path("next");
+  }
   [[nodiscard]] std::string source_conninfo() const {
-    return "host=" + in_quotes(home_.child_path()) +
+    return "host=" + quote_sql(home_.subprocess_path()) +
            " port=" + std::to_string(static_cast<int>(Port::kPrimary)) +
-           " dbname=postgres user=" + std::string(kAdmin);
+           " dbname=postgres user=" + std::string(kSuperuserName);
   }
   // Runs `program` and logs its output. A relative name means one of PostgreSQL's programs. `input`
   // names the file for stdin, if any.
-  [[nodiscard]] Result<void> run(const std::string& program, Arguments arguments,
-                                 std::string input = {}) {
+  [[nodiscard]] Result<void> run_program(const std::string& program, Arguments arguments,
+                                         std::string input = {}) {
     arguments.insert(arguments.begin(), program.starts_with('/')
                                             ? program
-                                            : environment_.installation.bin + "/" + program);
+                                            : environment_.installation.bin_dir + "/" + program);
     const auto log = [&](std::string_view line) {
       environment_.logger.debug(program, {{"text", line}});
     };
-    return postgres::run(home_, {std::move(arguments), std::move(input), -1, log}, is_cancelled_);
+    return postgres::run_program(home_, {std::move(arguments), std::move(input), -1, log},
+                                 is_cancelled_);
   }
 
   [[nodiscard]] Result<void> unpack_restored_backup() {
     home_.make_directory("next");
-    return postgres::run(home_,
-                         {unpack_command(home_, "next"), std::string(backup::kRestoredSqlFile)},
-                         is_cancelled_);
+    return postgres::run_program(
+        home_, {tar_extract_command(home_, "next"), std::string(backup::kRestoredSqlFile)},
+        is_cancelled_);
   }
 
   // Creates a new database with initdb, and installs Seshat's schema. Uses the C collation, because
   // other collations could sort differently on another node and corrupt indexes.
-  [[nodiscard]] Result<void> create() {
-    Arguments arguments = {pgdata_option(), "--username=" + std::string(kAdmin),
+  [[nodiscard]] Result<void> create_with_initdb() {
+    Arguments arguments = {pgdata_option(), "--username=" + std::string(kSuperuserName),
                            "--auth=reject", "--encoding=UTF8",
                            "--locale=C",    "--data-checksums",
                            "--no-sync"};
 #ifdef __linux__
     arguments.emplace_back("--lc-ctype=C.UTF-8");
 #endif
-    if (Result<void> made = run("initdb", std::move(arguments)); !made) return made;
-    const std::string schema = schema_upgrade(0) + "\n";
-    Result<void> done = run_script("template1", std::string(kCreateInitialRoles)
-                                                    .append(kCreateRoles)
-                                                    .append(schema)
-                                                    .append(kCreateInitialDatabases)
-                                                    .append(finish_cluster_upgrade_sql()));
-    return done ? run_script("template0", schema) : done;
+    if (Result<void> made = run_program("initdb", std::move(arguments)); !made) return made;
+    const std::string schema = schema_upgrade_sql(0) + "\n";
+    Result<void> done = run_single_user_sql("template1", std::string(kCreateInitialRolesSql)
+                                                             .append(kCreateRolesSql)
+                                                             .append(schema)
+                                                             .append(kCreateInitialDatabasesSql)
+                                                             .append(finish_global_upgrade_sql()));
+    return done ? run_single_user_sql("template0", schema) : done;
   }
-  [[nodiscard]] Result<void> run_script(const std::string& database, const std::string& script) {
-    if (Result<void> written = home_.write("script", script, Home::Sync::kNo); !written)
+  [[nodiscard]] Result<void> run_single_user_sql(const std::string& database,
+                                                 const std::string& script) {
+    if (Result<void> written =
+            home_.write_file_atomically("script", script, PostgresHome::Sync::kNo);
+        !written)
       return written;
-    Result<void> done = run("postgres",
-                            {"--single", "-D", home_.child_path("next"), "-F", "-j", "-c",
-                             "exit_on_error=on", database},
-                            "script");
+    Result<void> done = run_program("postgres",
+                                    {"--single", "-D", home_.subprocess_path("next"), "-F", "-j",
+                                     "-c", "exit_on_error=on", database},
+                                    "script");
     home_.remove("script");
     return done;
   }
@@ -185,27 +195,27 @@ class CopyMaker {
     {
       const std::lock_guard lock(mutex_);
       if (is_cancelled_) return Error{"it was cancelled"};
-      primary_ = *std::move(opened);
+      source_connection_ = *std::move(opened);
     }
     if (plan_.from_replica) return {};
-    const auto row = primary_->row(
+    const auto row = source_connection_->query_row(
         "SELECT pg_walfile_name(pg_current_wal_lsn()), pg_current_wal_flush_lsn()", 2);
     if (!row) return row.error();
-    if (from_hex((*row)[0].substr(0, 8)) != plan_.timeline.number)
+    if (parse_hex_prefix((*row)[0].substr(0, 8)) != plan_.timeline.number)
       return Error{"the primary has changed"};
-    start_lsn_ = lsn_of((*row)[1]);
+    start_lsn_ = parse_lsn((*row)[1]);
     return {};
   }
 
   // Waits until the Raft log has all WAL that the primary has written so far.
   [[nodiscard]] Result<void> await_wal_in_raft_log() {
-    const Result<Lsn> end = primary_->commit_locally();
+    const Result<Lsn> end = source_connection_->flush_wal_locally();
     if (!end) return end.error();
     for (;; std::this_thread::sleep_for(std::chrono::milliseconds(10))) {
-      const sql::WalLog log = environment_.group.view().log;
-      if (log.current() != plan_.timeline) return Error{"the primary has changed"};
+      const sql::WalMetadata log = environment_.group.view().log;
+      if (log.current_timeline() != plan_.timeline) return Error{"the primary has changed"};
       if (log.end >= *end) return {};
-      if (Result<void> alive = primary_->run("SELECT"); !alive) return alive;
+      if (Result<void> alive = source_connection_->execute("SELECT"); !alive) return alive;
     }
   }
 
@@ -214,36 +224,40 @@ class CopyMaker {
   // log may end in the middle of a record.
   [[nodiscard]] Result<void> fetch_wal() {
     const auto segment_suffix = [](Lsn position) {
-      return in_quotes(segment_name(0, position).substr(8));
+      return quote_sql(segment_file_name(0, position).substr(8));
     };
-    const auto names = primary_->query(
+    const auto names = source_connection_->query(
         "SELECT name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{8}[.]history$' OR (name ~ "
         "'^[0-9A-F]{24}$' AND substr(name, 9) BETWEEN " +
         segment_suffix(first_needed_lsn()) + " AND " +
         segment_suffix(environment_.group.view().log.end) + ")");
     if (!names) return names.error();
     for (const Connection::Row& row : *names) {
-      const Result<std::string> bytes = primary_->read_wal_file(row.at(0));
+      const Result<std::string> bytes = source_connection_->read_wal_file(row.at(0));
       if (!bytes || bytes->empty()) return Error{"the leader did not send the WAL file " + row[0]};
-      if (Result<void> done = home_.write("next/pg_wal/" + row[0], *bytes, Home::Sync::kYes); !done)
+      if (Result<void> done = home_.write_file_atomically("next/pg_wal/" + row[0], *bytes,
+                                                          PostgresHome::Sync::kYes);
+          !done)
         return done;
     }
-    const auto is_replica = primary_->row("SELECT pg_is_in_recovery()");
+    const auto is_replica = source_connection_->query_row("SELECT pg_is_in_recovery()");
     const bool is_same = is_replica && is_replica->front() == "t" &&
-                         environment_.group.view().log.current() == plan_.timeline;
+                         environment_.group.view().log.current_timeline() == plan_.timeline;
     return is_same ? Result<void>() : Error{"the primary has changed"};
   }
 
   [[nodiscard]] Result<void> ensure_disk_space() {
-    const auto size = primary_->row("SELECT sum(pg_database_size(oid)) FROM pg_database");
+    const auto size =
+        source_connection_->query_row("SELECT sum(pg_database_size(oid)) FROM pg_database");
     if (!size) return size.error();
     const std::uint64_t needed_bytes =
-        number_of(size->front()) + 2 * kSegmentBytes + environment_.reserve_bytes;
+        parse_uint_or_zero(size->front()) + 2 * kWalSegmentBytes + environment_.reserve_bytes;
     if (home_.free_bytes() >= needed_bytes) return {};
-    if (!plan_.may_delete_old || home_.free_bytes() + home_.size_bytes("data") < needed_bytes) {
+    if (!plan_.may_delete_old ||
+        home_.free_bytes() + home_.disk_usage_bytes("data") < needed_bytes) {
       return Error{"a new copy of the database and limits.min_free_disk_mb need " +
                    std::to_string(needed_bytes >> 20) +
-                   " MB of free disk space: make room, or delete " + home_.name_of("data") +
+                   " MB of free disk space: make room, or delete " + home_.absolute_path("data") +
                    " if it is stale"};
     }
     environment_.logger.warn(
@@ -255,23 +269,25 @@ class CopyMaker {
 
   // Copies the folder "data" to "next". Some file systems share the blocks between the two.
   [[nodiscard]] Result<void> duplicate_data_directory() {
-    if (home_.free_bytes() < home_.size_bytes("data") + environment_.reserve_bytes) {
+    if (home_.free_bytes() < home_.disk_usage_bytes("data") + environment_.reserve_bytes) {
       return Error{"the disk has no room for a duplicate"};
     }
-    return run("/bin/cp", {"-Rp", home_.child_path("data"), home_.child_path("next")});
+    return run_program("/bin/cp",
+                       {"-Rp", home_.subprocess_path("data"), home_.subprocess_path("next")});
   }
 
   // Copies the source server's data into the directory "next" with pg_basebackup. Returns the WAL
   // position at which the copy ends.
-  [[nodiscard]] Result<Lsn> clone() {
+  [[nodiscard]] Result<Lsn> clone_with_basebackup() {
     home_.remove("next");
     if (Result<void> room = ensure_disk_space(); !room) return room.error();
-    const Result<void> done =
-        run("pg_basebackup", {pgdata_option(), "--dbname=" + source_conninfo(), "--checkpoint=fast",
-                              plan_.from_replica ? "--wal-method=none" : "--wal-method=stream",
-                              "--manifest-checksums=NONE"});
+    const Result<void> done = run_program(
+        "pg_basebackup", {pgdata_option(), "--dbname=" + source_conninfo(), "--checkpoint=fast",
+                          plan_.from_replica ? "--wal-method=none" : "--wal-method=stream",
+                          "--manifest-checksums=NONE"});
     if (!done) return done.error();
-    const Lsn end = position_after(home_.read("next/backup_manifest"), "\"End-LSN\": \"");
+    const Lsn end =
+        parse_lsn_after_label(home_.read_file("next/backup_manifest"), "\"End-LSN\": \"");
     home_.remove("next/backup_manifest");
     return end;
   }
@@ -279,40 +295,42 @@ class CopyMaker {
   // Runs pg_rewind on a duplicate of the old data directory. First forces a checkpoint on the
   // primary, so that pg_rewind sees the new timeline. Afterwards verifies that the copied WAL
   // reaches back far enough, which pg_rewind does not check.
-  [[nodiscard]] Result<Lsn> rewind() {
+  [[nodiscard]] Result<Lsn> rewind_data_directory() {
     Result<void> done = duplicate_data_directory();
     home_.remove("next/postmaster.pid");
-    if (done) done = write_settings(environment_.config, home_, "next");
-    if (done) done = primary_->run("CHECKPOINT");
+    if (done) done = write_config_files(environment_.config, home_, "next");
+    if (done) done = source_connection_->execute("CHECKPOINT");
     if (done)
-      done = run("pg_rewind", {"--target-pgdata=" + home_.child_path("next"),
-                               "--source-server=" + source_conninfo()});
+      done = run_program("pg_rewind", {"--target-pgdata=" + home_.subprocess_path("next"),
+                                       "--source-server=" + source_conninfo()});
     if (!done) return done.error();
     const Lsn first = first_needed_lsn();
-    const bool has_history = home_.has("next/pg_wal/" + history_name(plan_.timeline.number));
+    const bool has_history =
+        home_.contains("next/pg_wal/" + history_file_name(plan_.timeline.number));
     if (first == 0 || !has_history ||
-        !WalFiles(home_, "next/pg_wal/").covers(plan_.timeline.number, first, start_lsn_)) {
+        !WalFiles(home_, "next/pg_wal/")
+             .has_all_segments(plan_.timeline.number, first, start_lsn_)) {
       return Error{"the primary does not have the WAL since the fork any more (wal_keep_size)"};
     }
     return start_lsn_;
   }
   // Returns the WAL position at which recovery of the new data directory starts.
   [[nodiscard]] Lsn first_needed_lsn() const {
-    return position_after(home_.read("next/backup_label"), "START WAL LOCATION: ");
+    return parse_lsn_after_label(home_.read_file("next/backup_label"), "START WAL LOCATION: ");
   }
   // Returns the WAL position that follows the last `label` in `text`, or 0 if there is no label.
-  [[nodiscard]] static Lsn position_after(std::string_view text, std::string_view label) {
+  [[nodiscard]] static Lsn parse_lsn_after_label(std::string_view text, std::string_view label) {
     const std::size_t at = text.rfind(label);
-    return at == std::string_view::npos ? 0 : lsn_of(text.substr(at + label.size()));
+    return at == std::string_view::npos ? 0 : parse_lsn(text.substr(at + label.size()));
   }
 
   const Environment environment_;
-  const Home& home_;
+  const PostgresHome& home_;
   const sql::Postgres::CopyPlan plan_;
   Lsn start_lsn_ = 0;  // end of the primary's WAL when copying began
-  std::mutex mutex_;   // guards changes of is_cancelled_ and primary_
+  std::mutex mutex_;   // guards changes of is_cancelled_ and source_connection_
   std::atomic<bool> is_cancelled_{false};
-  std::unique_ptr<Connection> primary_;
+  std::unique_ptr<Connection> source_connection_;
   // The result of the thread that makes the copy.
   std::future<Result<Lsn>> result_;
 };

@@ -20,10 +20,11 @@
 namespace seshat::postgres {
 
 // Opens a connection to the local PostgreSQL whose commits do not wait for replication.
-[[nodiscard]] inline Result<std::unique_ptr<Connection>> open_control_connection(const Home& home) {
+[[nodiscard]] inline Result<std::unique_ptr<Connection>> open_control_connection(
+    const PostgresHome& home) {
   auto control = Connection::open(home, {.timeout = std::chrono::seconds(15)});
   if (!control) return control;
-  if (Result<void> set = (*control)->run("SET synchronous_commit = local"); !set)
+  if (Result<void> set = (*control)->execute("SET synchronous_commit = local"); !set)
     return set.error();
   return control;
 }
@@ -31,10 +32,8 @@ namespace seshat::postgres {
 // Connects to the database `oid` and upgrades its schema if needed. Returns null if the database
 // was dropped. If the database forbids connections, this function allows them briefly, because the
 // database may still hold Redis commands queued by seshat.at_commit().
-[[nodiscard]] inline Result<std::unique_ptr<Connection>> open_database(const Home& home,
-                                                                       Connection& control,
-                                                                       std::uint64_t oid,
-                                                                       std::uint32_t major) {
+[[nodiscard]] inline Result<std::unique_ptr<Connection>> open_and_upgrade_database(
+    const PostgresHome& home, Connection& control, std::uint64_t oid, std::uint32_t major) {
   const auto found = control.query(
       "SELECT datname, datallowconn FROM pg_database WHERE datconnlimit <> -2 AND oid = " +
       std::to_string(oid));
@@ -46,38 +45,41 @@ namespace seshat::postgres {
   };
   const auto allow = [&](const char* how) {
     return found->front().at(1) == "t" ? Result<void>()
-                                       : control.run("ALTER DATABASE " + in_quotes(name, '"') +
-                                                     " ALLOW_CONNECTIONS " + how);
+                                       : control.execute("ALTER DATABASE " + quote_sql(name, '"') +
+                                                         " ALLOW_CONNECTIONS " + how);
   };
   if (Result<void> allowed = allow("true"); !allowed) return failure(allowed.error());
   auto opened =
-      Connection::open(home, {Port::kServer, name, false, std::chrono::seconds(15), major});
+      Connection::open(home, {Port::kLocalServer, name, false, std::chrono::seconds(15), major});
   if (Result<void> closed = allow("false"); !closed) return failure(closed.error());
   if (!opened) return failure(opened.error());
-  const auto row = (*opened)->row(std::string(kSchemaVersionQuery) + ", seshat.origin()", 2);
+  const auto row = (*opened)->query_row(std::string(kSchemaVersionQuery) + ", seshat.origin()", 2);
   if (!row) return failure(row.error());
-  if (number_of((*row)[1]) != oid) return failure({"it was renamed"});
-  const std::uint64_t version = number_of((*row)[0]);
+  if (parse_uint_or_zero((*row)[1]) != oid) return failure({"it was renamed"});
+  const std::uint64_t version = parse_uint_or_zero((*row)[0]);
   if (version > kSchemaVersion)
     return failure({"a newer version of seshat has upgraded it: use that version"});
-  const Result<void> done = (*opened)->run(
+  const Result<void> done = (*opened)->execute(
       "SET LOCAL synchronous_commit = local; " +
-      (version < kSchemaVersion ? schema_upgrade(version) : std::string(kAdjustPrivileges)));
+      (version < kSchemaVersion ? schema_upgrade_sql(version) : std::string(kAdjustPrivilegesSql)));
   if (!done) return failure(done.error());
   (*opened)->socket().set_timeout({});
   return opened;
 }
 
 // Upgrades the roles and template0, if they are from an older version.
-[[nodiscard]] inline Result<void> upgrade_cluster(const Home& home, Connection& control,
-                                                  std::uint32_t major) {
-  const auto row = control.row(
-      std::string(kClusterVersionQuery) + ", oid FROM pg_database WHERE datname = 'template0'", 2);
+[[nodiscard]] inline Result<void> upgrade_roles_and_template(const PostgresHome& home,
+                                                             Connection& control,
+                                                             std::uint32_t major) {
+  const auto row = control.query_row(std::string(kGlobalObjectsVersionQuery) +
+                                         ", oid FROM pg_database WHERE datname = 'template0'",
+                                     2);
   if (!row) return row.error();
-  if (number_of((*row)[0]) >= kClusterVersion) return {};
-  if (Result<void> done = control.run(kCreateRoles); !done) return done;
-  const auto opened = open_database(home, control, number_of((*row)[1]), major);
-  return opened ? control.run(finish_cluster_upgrade_sql()) : opened.error();
+  if (parse_uint_or_zero((*row)[0]) >= kGlobalObjectsVersion) return {};
+  if (Result<void> done = control.execute(kCreateRolesSql); !done) return done;
+  const auto opened =
+      open_and_upgrade_database(home, control, parse_uint_or_zero((*row)[1]), major);
+  return opened ? control.execute(finish_global_upgrade_sql()) : opened.error();
 }
 
 }  // namespace seshat::postgres

@@ -31,22 +31,22 @@
 namespace seshat::postgres {
 
 // Makes this thread access files as `account` while the object exists. It works only on Linux; on
-// other systems, find_account() returns no account.
-class ActingAs {
+// other systems, find_postgres_account() returns no account.
+class ScopedFilesystemUser {
  public:
-  explicit ActingAs(const std::optional<Account>& account) {
+  explicit ScopedFilesystemUser(const std::optional<OsAccount>& account) {
     if (account) previous_account_ = switch_account(*account);
   }
-  ~ActingAs() {
+  ~ScopedFilesystemUser() {
     if (previous_account_) switch_account(*previous_account_);
   }
-  ActingAs(const ActingAs&) = delete;
-  ActingAs& operator=(const ActingAs&) = delete;
+  ScopedFilesystemUser(const ScopedFilesystemUser&) = delete;
+  ScopedFilesystemUser& operator=(const ScopedFilesystemUser&) = delete;
 
  private:
   // Switches this thread's file access to `account`, and returns the previous account. It makes raw
   // system calls, because the C library would change the groups of all threads.
-  static Account switch_account(Account account) {
+  static OsAccount switch_account(OsAccount account) {
 #ifdef __linux__
     const int error = errno;
     ::syscall(SYS_setgroups, 0, nullptr);
@@ -57,7 +57,7 @@ class ActingAs {
     return account;
   }
 
-  std::optional<Account> previous_account_;
+  std::optional<OsAccount> previous_account_;
 };
 
 // Gives access to the files of a directory that may belong to another OS user.
@@ -65,54 +65,58 @@ class Directory {
  public:
   // Opens the directory, creating it if necessary, and makes `account` its owner.
   [[nodiscard]] static Result<Directory> open(const std::filesystem::path& path,
-                                              std::optional<Account> account = {}) {
+                                              std::optional<OsAccount> account = {}) {
     Directory opened;
-    opened.account_ = account;
+    opened.owner_account_ = account;
     std::error_code ignored;
     opened.absolute_path_ = std::filesystem::absolute(path, ignored).lexically_normal().string();
     const bool is_new = ::mkdir(opened.absolute_path_.c_str(), 0700) == 0;
     if (!is_new && errno != EEXIST)
-      return system_error(opened.absolute_path_ + " can't be created");
+      return error_from_errno(opened.absolute_path_ + " can't be created");
     opened.handle_ =
         FileHandle(::open(opened.absolute_path_.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-    if (opened.fd() < 0) return system_error(opened.absolute_path_ + " can't be opened");
+    if (opened.fd() < 0) return error_from_errno(opened.absolute_path_ + " can't be opened");
     if (Result<void> synced = backup::sync_directory(path / ".."); is_new && !synced)
       return synced.error();
     if (account && ::fchown(opened.fd(), account->user, account->group) != 0) {
-      return system_error(opened.absolute_path_ + " can't be given to sql.user");
+      return error_from_errno(opened.absolute_path_ + " can't be given to sql.user");
     }
     opened.access_path_ = "/proc/self/fd/" + std::to_string(opened.fd());
-    if (!opened.has(".")) opened.access_path_ = opened.absolute_path_;
+    if (!opened.contains(".")) opened.access_path_ = opened.absolute_path_;
     return opened;
   }
 
   // Returns the absolute path of `file`, for use in messages.
-  [[nodiscard]] std::string name_of(std::string_view file) const {
+  [[nodiscard]] std::string absolute_path(std::string_view file) const {
     return absolute_path_ + "/" += file;
   }
   // Returns the path by which this process opens `file`. Use the path only while the object that
-  // as_owner() returns is alive.
-  [[nodiscard]] std::string path(std::string_view file) const { return access_path_ + "/" += file; }
+  // impersonate_owner() returns is alive.
+  [[nodiscard]] std::string access_path(std::string_view file) const {
+    return access_path_ + "/" += file;
+  }
   [[nodiscard]] int fd() const { return handle_.fd(); }
   // Returns the directory's owner, or nullopt if that is the user of this process.
-  [[nodiscard]] const std::optional<Account>& account() const { return account_; }
+  [[nodiscard]] const std::optional<OsAccount>& owner_account() const { return owner_account_; }
   // Returns a scope guard that makes this thread access files as the directory's owner.
-  [[nodiscard]] ActingAs as_owner() const { return ActingAs(account_); }
+  [[nodiscard]] ScopedFilesystemUser impersonate_owner() const {
+    return ScopedFilesystemUser(owner_account_);
+  }
 
   // Opens `file` with the flags of open(2). It follows no symlink, and does not block on a FIFO.
   [[nodiscard]] FileHandle open_file(std::string_view file, int flags) const {
-    const ActingAs owner = as_owner();
+    const ScopedFilesystemUser owner = impersonate_owner();
     return FileHandle(
-        ::open(path(file).c_str(), flags | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0600));
+        ::open(access_path(file).c_str(), flags | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0600));
   }
   // Returns whether `file` exists in this directory. A symbolic link counts even if it is broken.
-  [[nodiscard]] bool has(std::string_view file) const {
-    const ActingAs owner = as_owner();
+  [[nodiscard]] bool contains(std::string_view file) const {
+    const ScopedFilesystemUser owner = impersonate_owner();
     struct ::stat status{};
-    return ::lstat(path(file).c_str(), &status) == 0;
+    return ::lstat(access_path(file).c_str(), &status) == 0;
   }
   // Returns the contents of `file`, at most its last 16 MB. Returns "" if it can't be read.
-  [[nodiscard]] std::string read(std::string_view file) const {
+  [[nodiscard]] std::string read_file(std::string_view file) const {
     const FileHandle in = open_file(file, O_RDONLY);
     const off_t end = ::lseek(in.fd(), 0, SEEK_END);
     const off_t size = std::clamp<off_t>(end, 0, 16 << 20);
@@ -121,25 +125,25 @@ class Directory {
   }
   // Returns the names of the entries in `directory`.
   [[nodiscard]] std::vector<std::string> list(std::string_view directory) const {
-    const ActingAs owner = as_owner();
+    const ScopedFilesystemUser owner = impersonate_owner();
     std::vector<std::string> names;
     std::error_code error;
-    for (std::filesystem::directory_iterator at(path(directory), error), end; !error && at != end;
-         at.increment(error)) {
+    for (std::filesystem::directory_iterator at(access_path(directory), error), end;
+         !error && at != end; at.increment(error)) {
       names.push_back(at->path().filename().string());
     }
     return names;
   }
   // Returns the disk usage of a file, or of a directory and everything in it.
-  [[nodiscard]] std::uint64_t size_bytes(std::string_view directory) const {
-    const ActingAs owner = as_owner();
+  [[nodiscard]] std::uint64_t disk_usage_bytes(std::string_view directory) const {
+    const ScopedFilesystemUser owner = impersonate_owner();
     const auto size_of = [](const char* file) {
       struct ::stat status{};
       return ::lstat(file, &status) == 0 ? static_cast<std::uint64_t>(status.st_blocks) * 512 : 0;
     };
-    std::uint64_t sum = size_of(path(directory).c_str());
+    std::uint64_t sum = size_of(access_path(directory).c_str());
     std::error_code error;
-    for (std::filesystem::recursive_directory_iterator at(path(directory), error), end;
+    for (std::filesystem::recursive_directory_iterator at(access_path(directory), error), end;
          !error && at != end; at.increment(error)) {
       sum += size_of(at->path().c_str());
     }
@@ -153,37 +157,38 @@ class Directory {
 
   // Creates a subdirectory. Errors are ignored; a later use of the subdirectory then fails.
   void make_directory(std::string_view directory) const {
-    const ActingAs owner = as_owner();
-    ::mkdir(path(directory).c_str(), 0700);
+    const ScopedFilesystemUser owner = impersonate_owner();
+    ::mkdir(access_path(directory).c_str(), 0700);
   }
   // Removes a file or a directory tree. Errors are ignored.
   void remove(std::string_view file) const {
-    const ActingAs owner = as_owner();
+    const ScopedFilesystemUser owner = impersonate_owner();
     std::error_code ignored;
-    std::filesystem::remove_all(path(file), ignored);
+    std::filesystem::remove_all(access_path(file), ignored);
   }
 
   enum class Sync : std::uint8_t { kNo, kYes };
   [[nodiscard]] Result<void> rename(std::string_view from, std::string_view to,
                                     Sync sync = Sync::kYes) const {
-    const ActingAs owner = as_owner();
-    if (::rename(path(from).c_str(), path(to).c_str()) != 0)
-      return system_error(name_of(to) + " can't be written");
+    const ScopedFilesystemUser owner = impersonate_owner();
+    if (::rename(access_path(from).c_str(), access_path(to).c_str()) != 0)
+      return error_from_errno(absolute_path(to) + " can't be written");
     if (sync == Sync::kNo) return {};
-    return backup::sync_directory(std::filesystem::path(path(to)).parent_path());
+    return backup::sync_directory(std::filesystem::path(access_path(to)).parent_path());
   }
-  // Writes `file` atomically, through a temporary file, and pads it with zeros to `size_bytes`.
-  [[nodiscard]] Result<void> write(const std::string& file, std::string_view contents, Sync sync,
-                                   std::size_t size_bytes = 0) const {
+  // Writes `file` atomically, through a temporary file, and pads it with zeros to `disk_usage_bytes`.
+  [[nodiscard]] Result<void> write_file_atomically(const std::string& file,
+                                                   std::string_view contents, Sync sync,
+                                                   std::size_t size_bytes = 0) const {
     const std::string partial = file + ".new";
     remove(partial);
     const FileHandle out = open_file(partial, O_WRONLY | O_CREAT | O_EXCL);
-    if (out.fd() < 0) return system_error(name_of(file) + " can't be written");
-    if (Result<void> done = backup::write_all(out.fd(), contents, name_of(file)); !done)
+    if (out.fd() < 0) return error_from_errno(absolute_path(file) + " can't be written");
+    if (Result<void> done = backup::write_all(out.fd(), contents, absolute_path(file)); !done)
       return done;
     const auto size = static_cast<off_t>(std::max(size_bytes, contents.size()));
     if (::ftruncate(out.fd(), size) != 0 || (sync == Sync::kYes && !backup::sync_file(out.fd()))) {
-      return system_error(name_of(file) + " can't be written");
+      return error_from_errno(absolute_path(file) + " can't be written");
     }
     return rename(partial, file, sync);
   }
@@ -194,7 +199,7 @@ class Directory {
   std::string absolute_path_;
   std::string access_path_;  // the directory as /proc/self/fd/N, or `absolute_path_` without /proc
   FileHandle handle_;
-  std::optional<Account> account_;
+  std::optional<OsAccount> owner_account_;
 };
 
 }  // namespace seshat::postgres

@@ -21,13 +21,13 @@
 namespace seshat::postgres {
 
 // Counts early commits: commits that PostgreSQL has made visible without waiting for replication.
-class EarlyCommits {
+class EarlyCommitCounter {
  public:
   // Sets the PostgreSQL process whose log is watched; pass null if none runs. After this call, the
   // previous process object may be destroyed.
-  void watch(Program* server) {
+  void watch_server_log(Subprocess* server) {
     const std::lock_guard lock(mutex_);
-    server_ = server;
+    server_process_ = server;
   }
   // Counts the log line if it reports a commit that has stopped waiting for replication.
   void note_log_line(const LogLine& line) {
@@ -38,14 +38,14 @@ class EarlyCommits {
   // nullopt if PostgreSQL has ended, because there may then be such commits that it has not logged.
   [[nodiscard]] std::optional<std::uint64_t> count() {
     const std::lock_guard lock(mutex_);
-    if (server_ == nullptr || !server_->drain_output()) return std::nullopt;
+    if (server_process_ == nullptr || !server_process_->drain_output()) return std::nullopt;
     return count_.load();
   }
 
  private:
   std::mutex mutex_;
   // The running PostgreSQL process, or null.
-  Program* server_ = nullptr;
+  Subprocess* server_process_ = nullptr;
   std::atomic<std::uint64_t> count_{0};
 };
 

@@ -25,7 +25,7 @@ namespace seshat::postgres {
 // SQL script that installs or updates an extension, and installs the extensions that it requires.
 // The script avoids CASCADE and IF NOT EXISTS, so that it fails if a user creates an extension or a
 // schema of the same name first.
-inline constexpr std::string_view kInstallExtension = R"sql(DO $$
+inline constexpr std::string_view kInstallExtensionSql = R"sql(DO $$
 DECLARE each record; place name; moves text := '';
   wanted name := current_setting('seshat.extension');
   updates boolean := current_setting('seshat.updates');
@@ -81,7 +81,7 @@ END $$;)sql";
 
 // SQL script that drops an extension. It refuses to drop plpgsql, because Seshat's schema is
 // registered as a member of that extension.
-inline constexpr std::string_view kDropExtension = R"sql(DO $$ DECLARE detail text; BEGIN
+inline constexpr std::string_view kDropExtensionSql = R"sql(DO $$ DECLARE detail text; BEGIN
   IF current_setting('seshat.extension') = 'plpgsql' THEN RAISE 'Seshat needs it'; END IF;
   EXECUTE format('DROP EXTENSION %I', current_setting('seshat.extension'));
 EXCEPTION WHEN dependent_objects_still_exist THEN
@@ -90,7 +90,7 @@ EXCEPTION WHEN dependent_objects_still_exist THEN
 END $$;)sql";
 
 // SQL that drops the schema `extensions` if the superuser owns it and no extension uses it.
-inline constexpr std::string_view kDropUnusedSchema = R"sql(DO $$ BEGIN
+inline constexpr std::string_view kDropUnusedSchemaSql = R"sql(DO $$ BEGIN
   IF EXISTS (SELECT FROM pg_namespace n WHERE nspname = 'extensions' AND nspowner = 10
       AND NOT EXISTS (SELECT FROM pg_extension WHERE extnamespace = n.oid)) THEN
     DROP SCHEMA extensions;
@@ -102,11 +102,11 @@ END $$;)sql";
 [[nodiscard]] inline Result<std::string> install_extension(Connection& database,
                                                            const std::string& name,
                                                            bool is_update) {
-  std::string script = "SET seshat.extension = " + in_quotes(name) +
+  std::string script = "SET seshat.extension = " + quote_sql(name) +
                        "; SET seshat.updates = " + (is_update ? "on;" : "off;");
   const auto row =
-      database.row(script.append(kInstallExtension).append(kDropUnusedSchema) +
-                   "SELECT extversion FROM pg_extension WHERE extname = " + in_quotes(name));
+      database.query_row(script.append(kInstallExtensionSql).append(kDropUnusedSchemaSql) +
+                         "SELECT extversion FROM pg_extension WHERE extname = " + quote_sql(name));
   if (row) return row->front();
   return Error{name + (is_update ? " was not updated: " : " was not installed: ") +
                row.error().text};
@@ -114,8 +114,9 @@ END $$;)sql";
 
 // Drops the extension `name`. Fails if other objects depend on it.
 [[nodiscard]] inline Result<void> drop_extension(Connection& database, const std::string& name) {
-  std::string script = "SET seshat.extension = " + in_quotes(name) + ";";
-  const Result<void> done = database.run(script.append(kDropExtension).append(kDropUnusedSchema));
+  std::string script = "SET seshat.extension = " + quote_sql(name) + ";";
+  const Result<void> done =
+      database.execute(script.append(kDropExtensionSql).append(kDropUnusedSchemaSql));
   return done ? done : Error{name + " was not dropped: " + done.error().text};
 }
 

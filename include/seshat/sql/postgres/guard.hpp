@@ -29,30 +29,30 @@
 namespace seshat::postgres {
 
 // Terminates PostgreSQL sessions that use up shared resources: disk space and the lock table.
-class ResourceGuard {
+class SessionWatchdog {
  public:
-  // How often the owner should call run().
-  static constexpr std::chrono::milliseconds kInterval{100};
+  // How often the owner should call end_offending_sessions().
+  static constexpr std::chrono::milliseconds kCheckInterval{100};
 
   // Creates a guard that tries to keep `reserve_bytes` of the disk free
   // (limits.min_free_disk_mb).
-  ResourceGuard(const Home& home, std::uint64_t reserve_bytes, Logger logger)
-      : home_(home), reserve_bytes_(reserve_bytes), logger_(std::move(logger)) {}
+  SessionWatchdog(const PostgresHome& home, std::uint64_t reserve_bytes, Logger logger)
+      : home_(home), min_free_disk_bytes_(reserve_bytes), logger_(std::move(logger)) {}
 
   // Ends sessions that fill the disk, hoard locks, or belong to a locked-out user. Call it every
-  // kInterval while PostgreSQL runs. Set `is_lock_table_full` if a new connection has found
+  // kCheckInterval while PostgreSQL runs. Set `is_lock_table_full` if a new connection has found
   // PostgreSQL's lock table full. Returns whether a session was ended for blocking logins.
-  bool run(bool is_lock_table_full) {
+  bool end_offending_sessions(bool is_lock_table_full) {
     const std::lock_guard lock(mutex_);
     end_disk_filling_sessions();
     if (is_lock_table_full)
-      end_sessions(kSessionWithMostLocks, "the lock table is full, and it has most locks");
+      end_sessions(kTopLockHolderQuery, "the lock table is full, and it has most locks");
     if (clock_.now_ms() < next_check_ms_) return false;
     if (end_sessions(kLoginBlockersQuery, "it waits for a lock that stops all logins")) return true;
     next_check_ms_ = clock_.now_ms() + 1'000;
     end_sessions(kLockHoardersQuery,
                  "its user takes most of the lock table (max_locks_per_transaction)");
-    end_sessions(kNodeQueryBlockers, "it holds a lock that the node needs");
+    end_sessions(kSuperuserBlockersQuery, "it holds a lock that the node needs");
     end_sessions(
         "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_start < statement_timestamp() - "
         "interval '1 s' AND NOT " +
@@ -62,7 +62,7 @@ class ResourceGuard {
   }
 
   // Ends the sessions of users who have lost access to the Redis keys. A session that has used SET
-  // ROLE would otherwise keep that access. Call it before run() if PostgreSQL is a replica.
+  // ROLE would otherwise keep that access. Call it before end_offending_sessions() if PostgreSQL is a replica.
   void enforce_key_access() {
     const std::lock_guard lock(mutex_);
     if (clock_.now_ms() < next_check_ms_) return;
@@ -83,10 +83,10 @@ class ResourceGuard {
   void free_locks_for_replay() {
     const std::lock_guard lock(mutex_);
     const auto users = run_query("SELECT WHERE pg_stat_clear_snapshot() IS NULL; " +
-                                 std::string(kLockUsageByUser));
+                                 std::string(kUserLockUsageQuery));
     if (!users || users->empty()) return;
     for (const Connection::Row& user : *users) {
-      if (user.at(2) == "t") ban(user.at(0), user.at(1));
+      if (user.at(2) == "t") ban_role(user.at(0), user.at(1));
     }
     for (int round = 0;
          round < 20 &&
@@ -107,7 +107,7 @@ class ResourceGuard {
   // SQL that begins a transaction and locks the system catalogs in advance. Otherwise each query of
   // this class would need room in the lock table, and might have to wait. The transaction has no
   // snapshot between queries, so it does not hold up VACUUM.
-  static constexpr std::string_view kLockCatalogs = R"sql(SET track_activities = off; BEGIN;
+  static constexpr std::string_view kLockCatalogsSql = R"sql(SET track_activities = off; BEGIN;
     SELECT count(pg_get_object_address(CASE relkind WHEN 'r' THEN 'table' ELSE 'index' END, ARRAY[relname::text], '{}'))
     FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'i'))sql";
   // Selects sessions that block logins by waiting for an exclusive lock on a catalog or database.
@@ -119,7 +119,7 @@ class ResourceGuard {
         AND database IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
       OR locktype = 'object' AND classid = 'pg_database'::regclass
         AND NOT pg_has_role(usesysid, (SELECT datdba FROM pg_database WHERE oid = objid), 'MEMBER')))sql";
-  static constexpr std::string_view kSessionWithMostLocks = R"sql(
+  static constexpr std::string_view kTopLockHolderQuery = R"sql(
     SELECT pid FROM pg_lock_status() WHERE pid <> pg_backend_pid() GROUP BY pid
     HAVING count(*) > current_setting('max_locks_per_transaction')::int ORDER BY count(*) DESC LIMIT 1)sql";
   // Selects the sessions that hold more than max_locks_per_transaction locks and whose user is over
@@ -135,7 +135,7 @@ class ResourceGuard {
     WHERE own > share AND weight > share * current_setting('max_connections')::int)sql";
   // Selects a row for each user with locks if the lock table is over three quarters full. A row has
   // the user's oid and name, and whether its advisory locks fill over half of the table.
-  static constexpr std::string_view kLockUsageByUser = R"sql(
+  static constexpr std::string_view kUserLockUsageQuery = R"sql(
 SELECT usesysid, pg_get_userbyid(usesysid), advisory > 0.5 * size FROM (
   SELECT usesysid, count(*) FILTER (WHERE locktype = 'advisory') AS advisory, sum(count(*)) OVER () AS total
   FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY usesysid) AS held,
@@ -150,14 +150,14 @@ WHERE total > 0.75 * size)sql";
     WHERE own > share AND total > 0.75 * share * current_setting('max_connections')::int)sql";
   // Selects sessions that have blocked one of Seshat's own queries for 3 s. Seshat connects as the
   // bootstrap superuser, whose oid is 10.
-  static constexpr std::string_view kNodeQueryBlockers = R"sql(
+  static constexpr std::string_view kSuperuserBlockersQuery = R"sql(
     SELECT unnest(pg_blocking_pids(pid)) FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
     WHERE usesysid = 10 AND application_name = 'seshat' AND waitstart < statement_timestamp() - interval '3 s')sql";
   static constexpr std::string_view kWritingSessionsQuery =
       "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_xid IS NOT NULL";
 
   // Ends the sessions of `role`, and refuses that role for ten minutes.
-  void ban(const std::string& oid, const std::string& role) {
+  void ban_role(const std::string& oid, const std::string& role) {
     constexpr std::uint64_t kBanMs = 600'000;
     {
       const std::lock_guard lock(bans_mutex_);
@@ -166,18 +166,18 @@ WHERE total > 0.75 * size)sql";
     end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = " + oid,
                  "its user fills the replica's lock table, and is refused for ten minutes");
   }
-  // Ends sessions that fill the disk. When free space nears `reserve_bytes_`, the session with
+  // Ends sessions that fill the disk. When free space nears `min_free_disk_bytes_`, the session with
   // the largest temporary files is ended. If the disk keeps filling, all writing sessions are
   // ended. Read-only mode does not stop them, because clients may override it in order to delete
   // data.
   void end_disk_filling_sessions() {
     const std::uint64_t free_bytes = home_.free_bytes();
-    if (free_bytes < reserve_bytes_ + reserve_bytes_ / 2) {
+    if (free_bytes < min_free_disk_bytes_ + min_free_disk_bytes_ / 2) {
       end_sessions("SELECT " + pid_with_largest_temp_files(), "its temporary files fill the disk");
     }
-    const std::uint64_t step_bytes = reserve_bytes_ / 8;
-    free_watermark_bytes_ =
-        std::min(std::max(free_watermark_bytes_, free_bytes), reserve_bytes_ - 2 * step_bytes);
+    const std::uint64_t step_bytes = min_free_disk_bytes_ / 8;
+    free_watermark_bytes_ = std::min(std::max(free_watermark_bytes_, free_bytes),
+                                     min_free_disk_bytes_ - 2 * step_bytes);
     if (free_bytes + step_bytes >= free_watermark_bytes_) return;
     if (end_sessions(kWritingSessionsQuery, "it writes although the disk is nearly full"))
       free_watermark_bytes_ = free_bytes;
@@ -189,7 +189,8 @@ WHERE total > 0.75 * size)sql";
     std::map<std::uint64_t, std::uint64_t> sizes = {{0, 1 << 20}};
     for (const std::string& name : home_.list(folder)) {
       const std::vector<std::string_view> numbers = split(name, "pgsql_tm.");
-      if (!numbers.empty()) sizes[number_of(numbers[0])] += home_.size_bytes(folder + name);
+      if (!numbers.empty())
+        sizes[parse_uint_or_zero(numbers[0])] += home_.disk_usage_bytes(folder + name);
     }
     return std::to_string(
         std::ranges::max_element(sizes, {}, [](const auto& each) { return each.second; })->first);
@@ -198,7 +199,7 @@ WHERE total > 0.75 * size)sql";
   [[nodiscard]] Result<Connection::Rows> run_query(const std::string& query) {
     if (!connection_) {
       auto opened = Connection::open(home_, {.timeout = std::chrono::seconds(5)});
-      const Result<void> ready = opened ? (*opened)->run(kLockCatalogs) : opened.error();
+      const Result<void> ready = opened ? (*opened)->execute(kLockCatalogsSql) : opened.error();
       if (!ready) return ready.error();
       connection_ = *std::move(opened);
     }
@@ -221,8 +222,8 @@ WHERE total > 0.75 * size)sql";
     return !ended->empty();
   }
 
-  const Home& home_;
-  const std::uint64_t reserve_bytes_;
+  const PostgresHome& home_;
+  const std::uint64_t min_free_disk_bytes_;
   const Logger logger_;
   const BootClock clock_{};
   mutable std::mutex bans_mutex_;
@@ -233,7 +234,7 @@ WHERE total > 0.75 * size)sql";
   std::string roles_with_key_access_ =
       "{}";  // oids of the roles that may use Redis keys, as an SQL array
   std::uint64_t next_check_ms_ = 0;
-  // The baseline for free disk space. If the free space falls more than `reserve_bytes_ / 8` below
+  // The baseline for free disk space. If the free space falls more than `min_free_disk_bytes_ / 8` below
   // it, the sessions that write are ended.
   std::uint64_t free_watermark_bytes_ = 0;
 };

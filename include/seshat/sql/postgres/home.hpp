@@ -36,61 +36,63 @@
 
 namespace seshat::postgres {
 
-// The port numbers in the names of the Unix sockets. kServer reaches this node's PostgreSQL, kKeys
+// The port numbers in the names of the Unix sockets. kLocalServer reaches this node's PostgreSQL, kRedisKeys
 // the Redis keys, and kPrimary the PostgreSQL primary on whichever node it runs.
-enum class Port : std::uint16_t { kServer = 5432, kKeys = 5433, kPrimary = 5434 };
+enum class Port : std::uint16_t { kLocalServer = 5432, kRedisKeys = 5433, kPrimary = 5434 };
 
 // The directory <data_dir>/sql, which holds all files and sockets of this node's PostgreSQL.
-class Home : public Directory {
+class PostgresHome : public Directory {
  public:
   // File descriptor numbers under which child programs inherit the lock file and this directory.
   static constexpr int kLockFd = 8;
   static constexpr int kDirectoryFd = 9;
 
   // Opens or creates the directory `sql` in `data_dir`. `user` is the setting sql.user.
-  [[nodiscard]] static Result<Home> open(const std::string& data_dir, const std::string& user) {
-    const Result<std::optional<Account>> account = find_account(user);
+  [[nodiscard]] static Result<PostgresHome> open(const std::string& data_dir,
+                                                 const std::string& user) {
+    const Result<std::optional<OsAccount>> account = find_postgres_account(user);
     if (!account) return account.error();
     Result<Directory> directory = Directory::open(data_dir + "/sql", *account);
     if (!directory) return directory.error();
-    return Home(*std::move(directory));
+    return PostgresHome(*std::move(directory));
   }
 
   // Returns the path by which PostgreSQL's programs reach `file` in this directory.
-  [[nodiscard]] std::string child_path(std::string_view file = {}) const {
-    return file.empty() ? child_path_ : child_path_ + "/" += file;
+  [[nodiscard]] std::string subprocess_path(std::string_view file = {}) const {
+    return file.empty() ? subprocess_path_ : subprocess_path_ + "/" += file;
   }
   // Returns the file name of the Unix socket for `port`.
-  [[nodiscard]] static std::string socket(Port port) {
+  [[nodiscard]] static std::string socket_file_name(Port port) {
     return ".s.PGSQL." + std::to_string(static_cast<int>(port));
   }
   // Connects to the Unix socket for `port` in this directory.
   [[nodiscard]] Result<std::shared_ptr<Socket>> connect(Port port) const {
-    const ActingAs owner = as_owner();
-    return connect_to(path(socket(port)));
+    const ScopedFilesystemUser owner = impersonate_owner();
+    return connect_unix_socket(access_path(socket_file_name(port)));
   }
 
   // Tries to lock the directory. Child programs inherit the lock, so this returns false while a
   // program of an earlier node process still runs.
   [[nodiscard]] bool try_lock() {
-    if (lock_.fd() >= 0) return true;
-    FileHandle file(::open(path("lock").c_str(),
+    if (lock_file_.fd() >= 0) return true;
+    FileHandle file(::open(access_path("lock").c_str(),
                            O_RDONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0600));
-    if (file.fd() >= 0 && ::flock(file.fd(), LOCK_EX | LOCK_NB) == 0) lock_ = std::move(file);
-    return lock_.fd() >= 0;
+    if (file.fd() >= 0 && ::flock(file.fd(), LOCK_EX | LOCK_NB) == 0) lock_file_ = std::move(file);
+    return lock_file_.fd() >= 0;
   }
-  [[nodiscard]] int lock_fd() const { return lock_.fd(); }
+  [[nodiscard]] int lock_fd() const { return lock_file_.fd(); }
 
  private:
-  explicit Home(Directory directory)
+  explicit PostgresHome(Directory directory)
       : Directory(std::move(directory)),
-        child_path_(path(".") == name_of(".") ? name_of(".")
-                                              : "/proc/self/fd/" + std::to_string(kDirectoryFd)) {}
+        subprocess_path_(access_path(".") == absolute_path(".")
+                             ? absolute_path(".")
+                             : "/proc/self/fd/" + std::to_string(kDirectoryFd)) {}
 
   // The path by which child processes (PostgreSQL's programs) reach this directory.
-  std::string child_path_;
+  std::string subprocess_path_;
   // The file on which this process holds an exclusive flock(), once it has locked the directory.
-  FileHandle lock_;
+  FileHandle lock_file_;
 };
 
 }  // namespace seshat::postgres

@@ -36,19 +36,19 @@ inline constexpr std::uint32_t kOldestMajorVersion = 15;
 
 // An installation of PostgreSQL on this machine.
 struct Installation {
-  std::string bin;      // the directory with PostgreSQL's programs
+  std::string bin_dir;  // the directory with PostgreSQL's programs
   std::string version;  // full version, such as "15.8"
   std::uint32_t major = 0;
 };
 
 // A user account of the operating system.
-struct Account {
+struct OsAccount {
   uid_t user = 0;
   gid_t group = 0;
 };
 
 // Returns the contents of a file, or "" if it can't be read.
-[[nodiscard]] inline std::string contents_of(const std::string& path) {
+[[nodiscard]] inline std::string read_file_or_empty(const std::string& path) {
   std::ifstream file(path, std::ios::binary);
   std::ostringstream contents;
   contents << file.rdbuf();
@@ -100,7 +100,7 @@ namespace detail {
 // Returns whether the `postgres` binary contains the warnings that sql/postgres/early_commits.hpp
 // relies on. A small file is accepted unchecked, because it is only a wrapper for the real binary.
 [[nodiscard]] inline bool warns_of_early_commits(const std::string& bin) {
-  const std::string program = contents_of(bin + "/postgres");
+  const std::string program = read_file_or_empty(bin + "/postgres");
   const auto has = [&](std::string_view text) { return program.find(text) != std::string::npos; };
   return program.size() < (1 << 20) || std::ranges::all_of(kEarlyCommitWarnings, has);
 }
@@ -108,7 +108,7 @@ namespace detail {
 // Returns why Seshat can't use the installation `found`, or "" if it can. `major` is the required
 // major version, or 0 for any.
 [[nodiscard]] inline std::string why_unsupported(const Installation& found, std::uint32_t major) {
-  const std::string has = found.bin + " has PostgreSQL " + found.version;
+  const std::string has = found.bin_dir + " has PostgreSQL " + found.version;
   const std::string advice = ", or set sql.postgres_dir to the directory with its programs";
   if (major != 0 && found.major != major) {
     const std::string needed = "PostgreSQL " + std::to_string(major);
@@ -121,10 +121,10 @@ namespace detail {
   constexpr std::array kPrograms = {"initdb", "pg_basebackup", "pg_controldata", "pg_rewind",
                                     "pg_waldump"};
   const auto missing = std::ranges::find_if(kPrograms, [&](const char* program) {
-    return ::access((found.bin + "/" + program).c_str(), X_OK) != 0;
+    return ::access((found.bin_dir + "/" + program).c_str(), X_OK) != 0;
   });
   if (missing == kPrograms.end()) {
-    if (warns_of_early_commits(found.bin)) return {};
+    if (warns_of_early_commits(found.bin_dir)) return {};
     return has +
            ", which reports cancelled commits in a way that Seshat does not know: install a "
            "version from 15 to 18" +
@@ -136,8 +136,8 @@ namespace detail {
 }  // namespace detail
 
 // Returns the major version that created a data directory, or 0 if there is no such directory.
-[[nodiscard]] inline std::uint32_t data_directory_major(const std::string& directory) {
-  return detail::leading_number(contents_of(directory + "/PG_VERSION"));
+[[nodiscard]] inline std::uint32_t data_directory_version(const std::string& directory) {
+  return detail::leading_number(read_file_or_empty(directory + "/PG_VERSION"));
 }
 
 // Finds a usable PostgreSQL in `bin` (sql.postgres_dir), or in the usual directories if `bin` is
@@ -162,10 +162,12 @@ namespace detail {
 
 // Returns the names of the extensions whose files are installed, separated by spaces. It searches
 // the share/ directories that Debian, other packages, and a build from source use.
-[[nodiscard]] inline std::string extensions_of(const Installation& installation) {
+[[nodiscard]] inline std::string available_extensions(const Installation& installation) {
   std::error_code error;
   const std::filesystem::path root =
-      std::filesystem::canonical(installation.bin + "/postgres", error).parent_path().parent_path();
+      std::filesystem::canonical(installation.bin_dir + "/postgres", error)
+          .parent_path()
+          .parent_path();
   const std::string major = std::to_string(installation.major);
   std::set<std::string> names;
   for (const std::string& place :
@@ -177,7 +179,7 @@ namespace detail {
     }
     if (!names.empty()) break;
   }
-  return joined(std::vector(names.begin(), names.end()), " ");
+  return join_strings(std::vector(names.begin(), names.end()), " ");
 }
 
 // Normalizes a locale name, so that "de_DE.UTF-8" and "de_DE.utf8" compare equal.
@@ -189,8 +191,9 @@ namespace detail {
 
 // Returns the account that runs PostgreSQL, which refuses to run as root. `name` is sql.user.
 // Returns nullopt if this process is not root: PostgreSQL then runs as the same user.
-[[nodiscard]] inline Result<std::optional<Account>> find_account(const std::string& name) {
-  if (::geteuid() != 0) return std::optional<Account>();
+[[nodiscard]] inline Result<std::optional<OsAccount>> find_postgres_account(
+    const std::string& name) {
+  if (::geteuid() != 0) return std::optional<OsAccount>();
 #ifndef __linux__
   return Error{"on this system, a node with SQL can't run as root: start it as another user"};
 #endif
@@ -201,7 +204,7 @@ namespace detail {
     std::array<char, 4096> texts{};
     ::getpwnam_r(each.c_str(), &entry, texts.data(), texts.size(), &found);
     if (found != nullptr && entry.pw_uid != 0)
-      return std::optional(Account{entry.pw_uid, entry.pw_gid});
+      return std::optional(OsAccount{entry.pw_uid, entry.pw_gid});
   }
   return Error{"PostgreSQL can't run as root: set sql.user to the name of another existing user"};
 }

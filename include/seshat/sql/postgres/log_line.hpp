@@ -33,30 +33,33 @@ inline constexpr std::array<std::string_view, 2> kEarlyCommitWarnings = {
 struct LogLine {
   std::string_view text;
   std::string_view pid = {};
-  std::string_view code = {};     // the SQLSTATE error code
-  std::string_view process = {};  // the type of the process, such as "client backend"
+  std::string_view sqlstate = {};      // the SQLSTATE error code
+  std::string_view backend_type = {};  // the type of the process, such as "client backend"
 
   // Returns whether the line warns that a commit has stopped waiting for replication.
   [[nodiscard]] bool is_early_commit() const {
-    constexpr std::string_view kWarning = "WARNING:  ";
-    return !pid.empty() && text.starts_with(kWarning) &&
-           std::ranges::count(kEarlyCommitWarnings, text.substr(kWarning.size())) != 0;
+    constexpr std::string_view kWarningPrefix = "WARNING:  ";
+    return !pid.empty() && text.starts_with(kWarningPrefix) &&
+           std::ranges::count(kEarlyCommitWarnings, text.substr(kWarningPrefix.size())) != 0;
   }
   // Returns whether the line reports that recovery has failed because of damaged files, rather than
   // for lack of resources or because of a setting.
-  [[nodiscard]] bool shows_damage() const {
-    return process == "startup" && (text.starts_with("FATAL:") || text.starts_with("PANIC:")) &&
-           (code.starts_with("XX") || code.starts_with("58") || code == "55000" || code == "42809");
+  [[nodiscard]] bool reports_corruption() const {
+    return backend_type == "startup" &&
+           (text.starts_with("FATAL:") || text.starts_with("PANIC:")) &&
+           (sqlstate.starts_with("XX") || sqlstate.starts_with("58") || sqlstate == "55000" ||
+            sqlstate == "42809");
   }
-  [[nodiscard]] bool shows_crashed_backend() const {
-    return process == "postmaster" && text == "LOG:  terminating any other active server processes";
+  [[nodiscard]] bool reports_backend_crash() const {
+    return backend_type == "postmaster" &&
+           text == "LOG:  terminating any other active server processes";
   }
 };
 
 [[nodiscard]] inline LogLine parse_log_line(std::string_view line) {
   if (!line.starts_with('@')) return {line};
   LogLine parsed{line.substr(1)};
-  for (std::string_view* field : {&parsed.pid, &parsed.code, &parsed.process}) {
+  for (std::string_view* field : {&parsed.pid, &parsed.sqlstate, &parsed.backend_type}) {
     const std::size_t end = parsed.text.find('|');
     if (end == std::string_view::npos) return {line};
     *field = parsed.text.substr(0, end);
@@ -72,7 +75,7 @@ struct LogLine {
 }
 
 // Returns the level at which the node logs a line of PostgreSQL's output.
-[[nodiscard]] inline LogLevel level_of(std::string_view line) {
+[[nodiscard]] inline LogLevel log_level_of(std::string_view line) {
   // Substrings of the messages that PostgreSQL logs at each start and promotion, or while it waits
   // for WAL.
   constexpr auto kRoutineMessages =

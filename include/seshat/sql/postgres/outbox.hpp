@@ -8,7 +8,7 @@
 // until its outbox is empty. Each database also gets one at the start, for what the last primary has
 // left. Sessions hold back DROP DATABASE until this scan has ended.
 //
-// Bounds:  max_workers databases at a time, each with kMaxTransactions. Beyond them, at_commit fails.
+// Bounds:  max_workers databases at a time, each with kMaxPendingTransactions. Beyond them, at_commit fails.
 // Threads: any; each worker has a thread, and so has the scan. A database in trouble delays no other.
 #ifndef SESHAT_SQL_POSTGRES_OUTBOX_HPP
 #define SESHAT_SQL_POSTGRES_OUTBOX_HPP
@@ -50,23 +50,23 @@ using Pid = std::uint64_t;  // process id of a session's backend
 class Outbox {
  public:
   // The numbers of at_commit commands that have succeeded and failed, for metrics.
-  struct Counts {
+  struct CommandCounts {
     std::atomic<std::uint64_t> executed_commands{0};
     std::atomic<std::uint64_t> failed_commands{0};
   };
   struct Environment {
-    const Home& home;
-    sql::Keys& keys;
-    Counts& counts;
+    const PostgresHome& home;
+    sql::RedisBridge& keys;
+    CommandCounts& counts;
     Logger logger;
-    sql::Database database;
+    sql::DatabaseIdentity database;
     // Identifies the SQL data since its last restore or recovery; see sql::View::history_name().
     std::string history;
     std::size_t max_workers;
   };
   // One call of the SQL function seshat.at_commit().
-  struct Call {
-    Oid oid = 0;  // the database in which the function was called
+  struct AtCommitCall {
+    Oid database_oid = 0;  // the database in which the function was called
     Xid xid = 0;
     Pid pid = 0;
     bool commit_waits = true;  // whether COMMIT waits for the command (the setting seshat.wait)
@@ -75,7 +75,7 @@ class Outbox {
   Outbox(Environment environment, const std::set<Oid>& databases)
       : environment_(std::move(environment)),
         unscanned_databases_(databases),
-        scan_thread_([this] { scan(); }) {}
+        scan_thread_([this] { scan_for_pending_commands(); }) {}
   ~Outbox() { stop(); }
   Outbox(const Outbox&) = delete;
   Outbox& operator=(const Outbox&) = delete;
@@ -84,7 +84,7 @@ class Outbox {
 
   // Registers a call of seshat.at_commit(). Blocks until a worker thread is connected to the call's
   // database. That connection keeps the database from being dropped.
-  [[nodiscard]] Result<void> register_call(const Call& call);
+  [[nodiscard]] Result<void> register_call(const AtCommitCall& call);
   // Waits until the committed at_commit commands of session `pid` have run; 0 means all sessions.
   // Call it when the session may have committed. Returns a warning for the client, "" if there is
   // none, or nullopt if the outbox has stopped.
@@ -98,14 +98,14 @@ class Outbox {
 
   [[nodiscard]] bool is_initial_scan_done() const { return is_initial_scan_done_; }
   // Waits for the initial scan of all databases. Returns false if the outbox has stopped.
-  [[nodiscard]] bool await_scan() {
+  [[nodiscard]] bool await_initial_scan() {
     std::unique_lock lock(mutex_);
     state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });
     return !is_stopping_;
   }
   // Connects a worker to the database `oid` now, unless the initial scan of all databases has
   // already done so. Connecting also upgrades Seshat's schema in that database.
-  [[nodiscard]] Result<void> scan(Oid oid) {
+  [[nodiscard]] Result<void> scan_for_pending_commands(Oid oid) {
     std::unique_lock lock(mutex_);
     return unscanned_databases_.contains(oid) ? connect_worker(lock, oid) : Result<void>();
   }
@@ -118,7 +118,7 @@ class Outbox {
     state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });
     ++pause_count_;
     const auto has_batch = [](const auto& each) { return each.second->may_have_batch; };
-    return state_changed_.wait_for(lock, kTimeout, [&] {
+    return state_changed_.wait_for(lock, kWorkerWaitTimeout, [&] {
       return is_stopping_ || std::ranges::none_of(workers_, has_batch);
     }) && !is_stopping_;
   }
@@ -143,14 +143,14 @@ class Outbox {
   }
 
  private:
-  // The time limit for waits on the worker threads, and the pause before scan() retries a database.
-  static constexpr std::chrono::seconds kTimeout{10};
+  // The time limit for waits on the worker threads, and the pause before scan_for_pending_commands() retries a database.
+  static constexpr std::chrono::seconds kWorkerWaitTimeout{10};
   static constexpr std::chrono::milliseconds kPollInterval{100};
   // How long await_commands() waits while no shard completes a batch.
   static constexpr std::uint64_t kShardTimeoutMs = 5'000;
   static constexpr std::uint64_t kWorkerIdleTimeoutMs = 1'000;
   // The maximum number of committed transactions per database that may wait for delivery.
-  static constexpr std::size_t kMaxTransactions = 1'000'000;
+  static constexpr std::size_t kMaxPendingTransactions = 1'000'000;
 
   using Lock = std::unique_lock<std::mutex>;
 
@@ -179,7 +179,7 @@ class Outbox {
     std::map<Xid, std::set<raft::GroupId>> pending_shards;
     std::map<raft::GroupId, std::uint64_t> last_batch_done_ms;
     std::uint64_t last_used_ms = 0;
-    // The numbers of the latest PostgreSQL snapshot that find_commits() has requested, and of the
+    // The numbers of the latest PostgreSQL snapshot that queue_ended_transactions() has requested, and of the
     // latest one that it has processed.
     std::uint64_t last_requested_snapshot = 0;
     std::uint64_t last_processed_snapshot = 0;
@@ -194,15 +194,18 @@ class Outbox {
     std::thread thread;
   };
 
-  void scan();
+  void scan_for_pending_commands();
   // Starts a worker for the database `oid` if it has none, and waits until the worker is
   // connected. Also registers `call` with the worker, unless `call` is null.
-  [[nodiscard]] Result<void> connect_worker(Lock& lock, Oid oid, const Call* call = nullptr);
+  [[nodiscard]] Result<void> connect_worker(Lock& lock, Oid oid,
+                                            const AtCommitCall* call = nullptr);
   void run_worker(Oid oid, Worker& worker);
   // Delivers the queued Redis commands of the database `oid` to their shards.
-  [[nodiscard]] Result<void> deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection);
+  [[nodiscard]] Result<void> deliver_commands(Lock& lock, Oid oid, Worker& worker,
+                                              Connection& connection);
   // Finds the SQL transactions that have ended, and queues their outbox rows for delivery.
-  [[nodiscard]] Result<void> find_commits(Lock& lock, Worker& worker, OutboxDelivery& delivery);
+  [[nodiscard]] Result<void> queue_ended_transactions(Lock& lock, Worker& worker,
+                                                      OutboxDelivery& delivery);
   void record_progress(Worker& worker, const OutboxDelivery::Progress& progress);
   template <class Work>
   static auto run_unlocked(Lock& lock, Work work) {
@@ -253,7 +256,7 @@ inline void Outbox::stop() {
 
 // Starts a worker for each database, to deliver the commands that the previous primary has left in
 // the outbox. A database that can't be opened is retried until it opens or is dropped.
-inline void Outbox::scan() {
+inline void Outbox::scan_for_pending_commands() {
   name_this_thread("seshat-outbox");
   for (Lock lock(mutex_); !is_stopping_; lock.lock()) {
     for (const Oid oid : std::set(unscanned_databases_)) {
@@ -263,26 +266,26 @@ inline void Outbox::scan() {
     state_changed_.notify_all();
     if (unscanned_databases_.empty()) return;
     lock.unlock();
-    stop_wakeup_.wait_until(std::chrono::steady_clock::now() + kTimeout);
+    stop_wakeup_.wait_until(std::chrono::steady_clock::now() + kWorkerWaitTimeout);
   }
 }
 
 // ---- Sessions -----------------------------------------------------------------------------------
 
-inline Result<void> Outbox::register_call(const Call& call) {
+inline Result<void> Outbox::register_call(const AtCommitCall& call) {
   Lock lock(mutex_);
   const auto has_room = [&] {
-    const auto found = workers_.find(call.oid);
-    return is_stopping_ ||
-           (found == workers_.end() ? workers_.size() < environment_.max_workers
-                                    : found->second->committed_xids.size() < kMaxTransactions);
+    const auto found = workers_.find(call.database_oid);
+    return is_stopping_ || (found == workers_.end()
+                                ? workers_.size() < environment_.max_workers
+                                : found->second->committed_xids.size() < kMaxPendingTransactions);
   };
-  if (!state_changed_.wait_for(lock, kTimeout, has_room))
+  if (!state_changed_.wait_for(lock, kWorkerWaitTimeout, has_room))
     return Error{"too many commands wait for their shards"};
-  return connect_worker(lock, call.oid, &call);
+  return connect_worker(lock, call.database_oid, &call);
 }
 
-inline Result<void> Outbox::connect_worker(Lock& lock, Oid oid, const Call* call) {
+inline Result<void> Outbox::connect_worker(Lock& lock, Oid oid, const AtCommitCall* call) {
   if (is_stopping_) return Error{"the primary is changing"};
   for (const auto& ended : std::exchange(ended_workers_, {})) ended->thread.join();
   if (!workers_.contains(oid)) {
@@ -302,7 +305,7 @@ inline Result<void> Outbox::connect_worker(Lock& lock, Oid oid, const Call* call
     session.commit_waits[call->xid] |= call->commit_waits;
   }
   const std::uint64_t failure_count = worker->failure_count;
-  state_changed_.wait_for(lock, kTimeout, [&] {
+  state_changed_.wait_for(lock, kWorkerWaitTimeout, [&] {
     return worker->is_connected || worker->has_ended || worker->failure_count != failure_count;
   });
   if (worker->is_connected) return {};
@@ -362,12 +365,14 @@ inline void Outbox::run_worker(Oid oid, Worker& worker) {
   while (!is_stopping_) {
     auto opened = run_unlocked(lock, [&] {
       auto control = open_control_connection(environment_.home);
-      return control ? open_database(environment_.home, **control, oid, environment_.database.major)
+      return control ? open_and_upgrade_database(environment_.home, **control, oid,
+                                                 environment_.database.major)
                      : std::move(control);
     });
     Result<void> done = opened ? Result<void>() : opened.error();
     if (opened) connection = *std::move(opened);
-    if (done && connection && !is_stopping_) done = deliver(lock, oid, worker, *connection);
+    if (done && connection && !is_stopping_)
+      done = deliver_commands(lock, oid, worker, *connection);
     if (done || is_stopping_) {
       unscanned_databases_.erase(oid);
       errors_by_database_.erase(oid);
@@ -390,7 +395,8 @@ inline void Outbox::run_worker(Oid oid, Worker& worker) {
 
 // Delivers the at_commit commands of one database to their shards. Returns when the outbox is empty
 // and has been idle for kWorkerIdleTimeoutMs.
-inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connection& connection) {
+inline Result<void> Outbox::deliver_commands(Lock& lock, Oid oid, Worker& worker,
+                                             Connection& connection) {
   worker.socket = connection.shared_socket();
   OutboxDelivery delivery({connection, environment_.keys,
                            environment_.history + "/" + std::to_string(oid),
@@ -400,18 +406,18 @@ inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connect
   unscanned_databases_.erase(oid);
   errors_by_database_.erase(oid);
   state_changed_.notify_all();
-  Result<std::set<Xid>> found = run_unlocked(lock, [&] { return delivery.load(); });
+  Result<std::set<Xid>> found = run_unlocked(lock, [&] { return delivery.load_pending_xids(); });
   if (!found) worker.may_have_batch = had_batch;
   if (!found) return found.error();
   worker.open_xids.merge(*found);
   worker.open_xids.insert(worker.committed_xids.begin(), worker.committed_xids.end());
   while (!is_stopping_) {
-    if (Result<void> done = find_commits(lock, worker, delivery); !done) return done;
+    if (Result<void> done = queue_ended_transactions(lock, worker, delivery); !done) return done;
     const bool may_claim = pause_count_ == 0;
     worker.may_have_batch = worker.may_have_batch || may_claim;
-    const auto progress = run_unlocked(lock, [&] { return delivery.advance(may_claim); });
+    const auto progress = run_unlocked(lock, [&] { return delivery.advance_batches(may_claim); });
     if (!progress) return progress.error();
-    worker.may_have_batch = delivery.has_batch();
+    worker.may_have_batch = delivery.has_unfinished_batch();
     record_progress(worker, *progress);
     state_changed_.notify_all();
     if (worker.open_xids.empty() && worker.committed_xids.empty() &&
@@ -427,10 +433,11 @@ inline Result<void> Outbox::deliver(Lock& lock, Oid oid, Worker& worker, Connect
 // Finds the transactions in `worker.open_xids` that have ended, and queues their outbox rows. The
 // PostgreSQL snapshot is taken before `worker.open_xids` is read, so the set can't miss a
 // transaction that the snapshot shows as ended.
-inline Result<void> Outbox::find_commits(Lock& lock, Worker& worker, OutboxDelivery& delivery) {
+inline Result<void> Outbox::queue_ended_transactions(Lock& lock, Worker& worker,
+                                                     OutboxDelivery& delivery) {
   if (worker.open_xids.empty()) return {};
   ++worker.last_requested_snapshot;
-  const Result<Snapshot> snapshot = run_unlocked(lock, [&] { return delivery.snapshot(); });
+  const Result<Snapshot> snapshot = run_unlocked(lock, [&] { return delivery.current_snapshot(); });
   if (!snapshot) return snapshot.error();
   std::vector<Xid> ended;
   std::erase_if(worker.open_xids, [&](Xid xid) {
@@ -439,13 +446,13 @@ inline Result<void> Outbox::find_commits(Lock& lock, Worker& worker, OutboxDeliv
   });
   worker.committed_xids.insert(ended.begin(), ended.end());
   worker.last_processed_snapshot = worker.last_requested_snapshot;
-  return run_unlocked(lock, [&] { return delivery.enqueue(ended); });
+  return run_unlocked(lock, [&] { return delivery.enqueue_transactions(ended); });
 }
 
 inline void Outbox::record_progress(Worker& worker, const OutboxDelivery::Progress& progress) {
-  environment_.counts.executed_commands += progress.rows - progress.errors.size();
+  environment_.counts.executed_commands += progress.completed_rows - progress.errors.size();
   environment_.counts.failed_commands += progress.errors.size();
-  for (const raft::GroupId shard : progress.shards)
+  for (const raft::GroupId shard : progress.completed_shards)
     worker.last_batch_done_ms[shard] = clock_.now_ms();
   for (const auto& [xid, shard] : progress.queued_xid_shards)
     worker.pending_shards[xid].insert(shard);

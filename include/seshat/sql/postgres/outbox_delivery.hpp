@@ -11,7 +11,7 @@
 // transaction id, which rises. A transaction takes a turn (seshat.commits) just before it commits, so
 // it comes after all transactions that it has seen or waited for.
 //
-// Only load() scans the table. Later queries name their transactions, so deleted rows cost nothing,
+// Only load_pending_xids() scans the table. Later queries name their transactions, so deleted rows cost nothing,
 // even while an old snapshot keeps them.
 //
 // Threads: one owner; every function blocks on the server. After an error, make a new object.
@@ -43,12 +43,12 @@ using Xid = std::uint64_t;  // a 64-bit PostgreSQL transaction id, which does no
 
 // A PostgreSQL snapshot: it tells which transactions had ended at one moment.
 struct Snapshot {
-  Xid next = 0;  // no transaction with this id or a higher one had ended
+  Xid xmax = 0;  // no transaction with this id or a higher one had ended
   // The transactions that were in progress when the snapshot was taken.
-  std::set<Xid> running = {};
+  std::set<Xid> running_xids = {};
 
   // Returns whether transaction `xid` had committed or aborted when this snapshot was taken.
-  [[nodiscard]] bool has_ended(Xid xid) const { return xid < next && !running.contains(xid); }
+  [[nodiscard]] bool has_ended(Xid xid) const { return xid < xmax && !running_xids.contains(xid); }
 };
 
 // Sends the Redis commands in one SQL database's table seshat.outbox to the shards that run them.
@@ -56,18 +56,18 @@ class OutboxDelivery {
  public:
   struct Environment {
     Connection& connection;
-    sql::Keys& keys;
-    std::string source;  // identifies this outbox to the shards; see sql::Keys::Batch
+    sql::RedisBridge& keys;
+    std::string source;  // identifies this outbox to the shards; see sql::RedisBridge::OutboxBatch
     // Called when a shard has replied. It may be called on any thread, even after the
     // OutboxDelivery is destroyed.
     std::function<void()> wake;
   };
-  // What the delivery has achieved since the previous call of advance().
+  // What the delivery has achieved since the previous call of advance_batches().
   struct Progress {
     std::vector<Xid> finished_xids;  // transactions that have no pending rows left
     std::vector<std::pair<Xid, std::string>> errors;
-    std::set<raft::GroupId> shards;  // shards that have completed a batch
-    std::uint64_t rows = 0;          // number of outbox rows completed, including failed ones
+    std::set<raft::GroupId> completed_shards;  // shards that have completed a batch
+    std::uint64_t completed_rows = 0;  // number of outbox rows completed, including failed ones
     // The (transaction, shard) pairs whose outbox rows were queued.
     std::vector<std::pair<Xid, raft::GroupId>> queued_xid_shards;
     // The (transaction, shard) pairs whose outbox rows are now all executed.
@@ -79,40 +79,41 @@ class OutboxDelivery {
 
   // Scans the outbox table. Returns the transactions that have pending rows there, and the prepared
   // (two-phase) transactions. Call it before any other function.
-  [[nodiscard]] Result<std::set<Xid>> load();
+  [[nodiscard]] Result<std::set<Xid>> load_pending_xids();
   // Returns PostgreSQL's current snapshot. It parses text such as "10:20:10,14": the oldest running
   // transaction id, the next id, and the list of running ids.
-  [[nodiscard]] Result<Snapshot> snapshot() {
-    const auto row = connection_.row("SELECT pg_current_snapshot()");
+  [[nodiscard]] Result<Snapshot> current_snapshot() {
+    const auto row = connection_.query_row("SELECT pg_current_snapshot()");
     if (!row) return row.error();
     const std::vector<std::string_view> numbers = split(row->front(), ":,");
-    Snapshot snapshot{number_of(numbers.at(1))};
-    for (std::size_t i = 2; i < numbers.size(); ++i) snapshot.running.insert(number_of(numbers[i]));
+    Snapshot snapshot{parse_uint_or_zero(numbers.at(1))};
+    for (std::size_t i = 2; i < numbers.size(); ++i)
+      snapshot.running_xids.insert(parse_uint_or_zero(numbers[i]));
     return snapshot;
   }
   // Appends the outbox rows of the `ended` transactions to the queues of their shards. To keep
   // the commit order, pass all transactions that one snapshot shows as ended in a single call.
-  [[nodiscard]] Result<void> enqueue(const std::vector<Xid>& ended);
+  [[nodiscard]] Result<void> enqueue_transactions(const std::vector<Xid>& ended);
   // Groups queued outbox rows into batches, sends the batches to their shards, and deletes
   // executed rows. It does not wait for a shard. It forms new batches only if `may_claim` is
   // true.
-  [[nodiscard]] Result<Progress> advance(bool may_claim);
+  [[nodiscard]] Result<Progress> advance_batches(bool may_claim);
   // Returns whether some shard has a batch of outbox commands whose delivery is unfinished.
-  [[nodiscard]] bool has_batch() const {
+  [[nodiscard]] bool has_unfinished_batch() const {
     return std::ranges::any_of(shards_,
                                [](const auto& each) { return !each.second.batch.empty(); });
   }
 
  private:
-  using BatchResult = sql::Keys::BatchResult;
+  using BatchResult = sql::RedisBridge::BatchResult;
 
   static constexpr std::uint64_t kMaxBatchRows = 500;
-  static constexpr std::uint64_t kBatchBytes = 512 << 10;
+  static constexpr std::uint64_t kTargetBatchBytes = 512 << 10;
   // The rows of a batch are sorted by a 64-bit position. Its low kRowIdBits bits hold the row id.
   // Its high bits hold the column `part`, which orders the batch's transactions.
   static constexpr int kRowIdBits = 48;
   // The SQL column list for reading rows of the outbox table.
-  static constexpr std::string_view kColumns =
+  static constexpr std::string_view kOutboxColumnsSql =
       " shard, batch, part, id, xid, database, seshat.encoded(command) ";
 
   // The outbox rows that one transaction has for one shard, and that are not in a batch yet.
@@ -126,7 +127,7 @@ class OutboxDelivery {
   struct ClaimedRow {
     Xid xid;
     std::uint64_t id;
-    sql::KeyCommand command;
+    sql::RedisCommand command;
     std::string error = {};
   };
   // The state of the delivery to one shard.
@@ -144,17 +145,17 @@ class OutboxDelivery {
   };
 
   // Parses a shard id from a column of a query result.
-  [[nodiscard]] static raft::GroupId shard_of(const std::string& text) {
-    return raft::GroupId{static_cast<std::uint32_t>(number_of(text))};
+  [[nodiscard]] static raft::GroupId parse_shard_id(const std::string& text) {
+    return raft::GroupId{static_cast<std::uint32_t>(parse_uint_or_zero(text))};
   }
   // Decodes the Redis command and its database from a row of the outbox table.
-  [[nodiscard]] static sql::KeyCommand command_of(const Connection::Row& row) {
-    return {static_cast<std::uint32_t>(number_of(row.at(5))),
+  [[nodiscard]] static sql::RedisCommand decode_command(const Connection::Row& row) {
+    return {static_cast<std::uint32_t>(parse_uint_or_zero(row.at(5))),
             decode_hex_words(split(row.at(6), " "))};
   }
   // Returns a WHERE clause for the pending rows of `xid` and `shard`. The clause ends with "id ",
   // so the caller must append a comparison.
-  [[nodiscard]] static std::string where_prefix(Xid xid, raft::GroupId shard) {
+  [[nodiscard]] static std::string pending_rows_filter_sql(Xid xid, raft::GroupId shard) {
     return " WHERE xid = " + std::to_string(xid) + " AND shard = " + std::to_string(shard.value) +
            " AND error IS NULL AND id ";
   }
@@ -181,10 +182,10 @@ class OutboxDelivery {
   const BootClock clock_{};
   std::map<raft::GroupId, ShardDelivery> shards_;
   // For each transaction, the number of its outbox rows that are not delivered yet.
-  std::map<Xid, std::uint64_t> rows_left_;
-  // Whether load() has found batches whose commit may not be in the Raft log yet.
+  std::map<Xid, std::uint64_t> pending_rows_by_xid_;
+  // Whether load_pending_xids() has found batches whose commit may not be in the Raft log yet.
   bool may_have_unreplicated_batch_ = false;
-  // The progress that the next advance() will return.
+  // The progress that the next advance_batches() will return.
   Progress progress_;
 };
 
@@ -194,7 +195,7 @@ class OutboxDelivery {
 
 // Scans the outbox table, and returns the pending transactions. It first deletes the pending rows
 // that CREATE DATABASE has copied from a template, because the template's own outbox executes them.
-inline Result<std::set<Xid>> OutboxDelivery::load() {
+inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
   const auto prepared = connection_.query(
       "SET ROLE seshat_owner; SET jit = off; SET max_parallel_workers_per_gather = 0; SET "
       "synchronous_commit = off; "
@@ -205,15 +206,15 @@ inline Result<std::set<Xid>> OutboxDelivery::load() {
       "transaction AND database = current_database()");
   if (!prepared) return prepared.error();
   std::set<Xid> found;
-  for (const Connection::Row& row : *prepared) found.insert(number_of(row.at(0)));
+  for (const Connection::Row& row : *prepared) found.insert(parse_uint_or_zero(row.at(0)));
   if (Result<void> corrected = recompute_row_shards(found); !corrected) return corrected.error();
   const auto claimed =
-      connection_.query("SELECT" + std::string(kColumns) +
+      connection_.query("SELECT" + std::string(kOutboxColumnsSql) +
                         "FROM seshat.outbox WHERE error IS NULL AND batch IS NOT NULL; SET "
                         "enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off");
   if (!claimed) return claimed.error();
   add_claimed_rows(*claimed);
-  for (const Connection::Row& row : *claimed) ++rows_left_[number_of(row.at(4))];
+  for (const Connection::Row& row : *claimed) ++pending_rows_by_xid_[parse_uint_or_zero(row.at(4))];
   may_have_unreplicated_batch_ = !claimed->empty();
   return found;
 }
@@ -221,23 +222,26 @@ inline Result<std::set<Xid>> OutboxDelivery::load() {
 // Recomputes the shard of each pending row, and adds the row's transaction to `found`. A restored
 // cluster may have other shards than the cluster that wrote the rows.
 inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& found) {
-  std::string statements = "BEGIN; DECLARE waiting CURSOR FOR SELECT" + std::string(kColumns) +
+  std::string statements = "BEGIN; DECLARE waiting CURSOR FOR SELECT" +
+                           std::string(kOutboxColumnsSql) +
                            "FROM seshat.outbox WHERE error IS NULL; ";
   for (;;) {
     const auto rows = connection_.query(std::exchange(statements, {}) + "FETCH 16 FROM waiting");
     if (!rows) return rows.error();
-    if (rows->empty()) return connection_.run("COMMIT");
+    if (rows->empty()) return connection_.execute("COMMIT");
     for (const Connection::Row& row : *rows) {
-      found.insert(number_of(row.at(4)));
-      const Result<raft::GroupId> shard = environment_.keys.check(command_of(row));
-      if (!shard || *shard == shard_of(row[0])) continue;
+      found.insert(parse_uint_or_zero(row.at(4)));
+      const Result<raft::GroupId> shard =
+          environment_.keys.validate_outbox_command(decode_command(row));
+      if (!shard || *shard == parse_shard_id(row[0])) continue;
       statements += "UPDATE seshat.outbox SET shard = " + std::to_string(shard->value) +
-                    where_prefix(number_of(row[4]), shard_of(row[0])) + "= " + row[3] + "; ";
+                    pending_rows_filter_sql(parse_uint_or_zero(row[4]), parse_shard_id(row[0])) +
+                    "= " + row[3] + "; ";
     }
   }
 }
 
-inline Result<void> OutboxDelivery::enqueue(const std::vector<Xid>& ended) {
+inline Result<void> OutboxDelivery::enqueue_transactions(const std::vector<Xid>& ended) {
   if (ended.empty()) return {};
   const auto parts = connection_.query(
       "SELECT xid, shard, count(*), max(size) FROM seshat.outbox o WHERE xid = ANY " +
@@ -246,13 +250,14 @@ inline Result<void> OutboxDelivery::enqueue(const std::vector<Xid>& ended) {
       "xid = o.xid) NULLS FIRST, xid");
   if (!parts) return parts.error();
   for (const Connection::Row& row : *parts) {
-    const QueuedRows part{number_of(row.at(0)), number_of(row.at(2)), number_of(row.at(3)) + 1};
-    shards_[shard_of(row[1])].queue.push_back(part);
-    rows_left_[part.xid] += part.rows;
-    progress_.queued_xid_shards.emplace_back(part.xid, shard_of(row[1]));
+    const QueuedRows part{parse_uint_or_zero(row.at(0)), parse_uint_or_zero(row.at(2)),
+                          parse_uint_or_zero(row.at(3)) + 1};
+    shards_[parse_shard_id(row[1])].queue.push_back(part);
+    pending_rows_by_xid_[part.xid] += part.rows;
+    progress_.queued_xid_shards.emplace_back(part.xid, parse_shard_id(row[1]));
   }
   for (const Xid xid : ended) {
-    if (!rows_left_.contains(xid)) progress_.finished_xids.push_back(xid);
+    if (!pending_rows_by_xid_.contains(xid)) progress_.finished_xids.push_back(xid);
   }
   return {};
 }
@@ -260,7 +265,7 @@ inline Result<void> OutboxDelivery::enqueue(const std::vector<Xid>& ended) {
 // Processes the shards' replies, deletes executed outbox rows, and sends the next batches. The
 // deletion does not wait for replication. If a crash undoes the deletion, the batch is sent again,
 // and the shard ignores the duplicate.
-inline Result<OutboxDelivery::Progress> OutboxDelivery::advance(bool may_claim) {
+inline Result<OutboxDelivery::Progress> OutboxDelivery::advance_batches(bool may_claim) {
   std::string deletions;
   for (auto& [id, shard] : shards_) {
     receive_reply(shard);
@@ -269,12 +274,12 @@ inline Result<OutboxDelivery::Progress> OutboxDelivery::advance(bool may_claim) 
   }
   Result<void> done;
   if (std::exchange(may_have_unreplicated_batch_, false)) {
-    done = connection_.run(
+    done = connection_.execute(
         "SET LOCAL synchronous_commit = on; SELECT pg_logical_emit_message(true, 'seshat', '')");
   }
   if (done && !deletions.empty()) {
-    done = connection_.run(deletions + "DELETE FROM seshat.commits WHERE xid = ANY " +
-                           sql_array_of(progress_.finished_xids));
+    done = connection_.execute(deletions + "DELETE FROM seshat.commits WHERE xid = ANY " +
+                               sql_array_of(progress_.finished_xids));
     // Form new batches only in the next call, so that clients get their replies first.
     environment_.wake();
   } else if (done && may_claim) {
@@ -291,12 +296,12 @@ inline Result<void> OutboxDelivery::claim_batches() {
     std::uint64_t rows = 0;
     std::uint64_t size_bytes = 0;
     while (shard.batch.empty() && !shard.queue.empty() && rows < kMaxBatchRows &&
-           size_bytes < kBatchBytes) {
+           size_bytes < kTargetBatchBytes) {
       QueuedRows& part = shard.queue.front();
       const std::uint64_t count =
           std::min({part.rows, kMaxBatchRows - rows,
-                    (kBatchBytes - size_bytes) / part.largest_row_bytes + 1});
-      const std::string unclaimed_rows = where_prefix(part.xid, id) + "> " +
+                    (kTargetBatchBytes - size_bytes) / part.largest_row_bytes + 1});
+      const std::string unclaimed_rows = pending_rows_filter_sql(part.xid, id) + "> " +
                                          std::to_string(part.last_claimed_id) +
                                          " AND batch IS NULL";
       statements += "UPDATE seshat.outbox SET batch = pg_current_xact_id()::text::bigint, part = " +
@@ -305,7 +310,7 @@ inline Result<void> OutboxDelivery::claim_batches() {
         statements += " AND id < (SELECT id FROM seshat.outbox" + unclaimed_rows +
                       " ORDER BY id LIMIT 1 OFFSET " + std::to_string(count) + ")";
       }
-      statements.append(" RETURNING").append(kColumns).append("; ");
+      statements.append(" RETURNING").append(kOutboxColumnsSql).append("; ");
       rows += count;
       size_bytes += count * part.largest_row_bytes;
       part.rows -= count;
@@ -323,20 +328,21 @@ inline Result<void> OutboxDelivery::claim_batches() {
 // command again, because limits may have changed since seshat.at_commit() queued it.
 inline void OutboxDelivery::add_claimed_rows(const Connection::Rows& rows) {
   for (const Connection::Row& row : rows) {
-    ShardDelivery& shard = shards_[shard_of(row.at(0))];
-    ClaimedRow claimed{number_of(row.at(4)), number_of(row.at(3)), command_of(row)};
-    const std::uint64_t position = number_of(row[2]) << kRowIdBits | claimed.id;
+    ShardDelivery& shard = shards_[parse_shard_id(row.at(0))];
+    ClaimedRow claimed{parse_uint_or_zero(row.at(4)), parse_uint_or_zero(row.at(3)),
+                       decode_command(row)};
+    const std::uint64_t position = parse_uint_or_zero(row[2]) << kRowIdBits | claimed.id;
     if (!shard.queue.empty() && shard.queue.front().xid == claimed.xid) {
       shard.queue.front().last_claimed_id =
           std::max(shard.queue.front().last_claimed_id, claimed.id);
     }
-    if (const auto checked = environment_.keys.check(claimed.command); checked) {
+    if (const auto checked = environment_.keys.validate_outbox_command(claimed.command); checked) {
       shard.unexecuted_positions.insert(
           std::ranges::upper_bound(shard.unexecuted_positions, position), position);
     } else {
       claimed.error = checked.error().text;
     }
-    shard.batch_number = number_of(row[1]);
+    shard.batch_number = parse_uint_or_zero(row[1]);
     shard.batch.emplace(position, std::move(claimed));
   }
 }
@@ -346,14 +352,14 @@ inline void OutboxDelivery::send_batch(raft::GroupId id, ShardDelivery& shard) {
       clock_.now_ms() < shard.retry_at_ms)
     return;
   shard.rows_per_request = std::min(shard.rows_per_request, shard.unexecuted_positions.size());
-  sql::Keys::Batch batch{id, environment_.source, shard.batch_number, {}};
+  sql::RedisBridge::OutboxBatch batch{id, environment_.source, shard.batch_number, {}};
   for (std::size_t i = 0; i < shard.rows_per_request; ++i) {
     batch.rows.push_back(
         {shard.unexecuted_positions[i], shard.batch.at(shard.unexecuted_positions[i]).command});
   }
   shard.promise = std::make_shared<std::promise<BatchResult>>();
   shard.pending_reply = shard.promise->get_future();
-  environment_.keys.execute(
+  environment_.keys.execute_batch(
       std::move(batch), [promise = shard.promise, wake = environment_.wake](BatchResult result) {
         promise->set_value(std::move(result));
         wake();
@@ -387,26 +393,26 @@ inline std::string OutboxDelivery::complete_batch(raft::GroupId id, ShardDeliver
   std::string statements;
   std::map<Xid, std::vector<std::uint64_t>> ids;
   for (auto& [position, row] : std::exchange(shard.batch, {})) {
-    ++progress_.rows;
+    ++progress_.completed_rows;
     ids[row.xid].push_back(row.id);
-    if (--rows_left_[row.xid] == 0) {
-      rows_left_.erase(row.xid);
+    if (--pending_rows_by_xid_[row.xid] == 0) {
+      pending_rows_by_xid_.erase(row.xid);
       progress_.finished_xids.push_back(row.xid);
     }
     if (row.error.empty()) continue;
     std::ranges::replace_if(row.error, [](char c) { return c < ' ' || c > '~'; }, '?');
-    statements += "UPDATE seshat.outbox SET error = " + in_quotes(row.error) +
-                  where_prefix(row.xid, id) + "= " + std::to_string(row.id) + "; ";
+    statements += "UPDATE seshat.outbox SET error = " + quote_sql(row.error) +
+                  pending_rows_filter_sql(row.xid, id) + "= " + std::to_string(row.id) + "; ";
     progress_.errors.emplace_back(row.xid, row.error);
   }
   for (const auto& [xid, row_ids] : ids) {
     if (shard.queue.empty() || shard.queue.front().xid != xid)
       progress_.finished_xid_shards.emplace_back(xid, id);
-    statements += "DELETE FROM seshat.outbox" + where_prefix(xid, id) + "BETWEEN " +
+    statements += "DELETE FROM seshat.outbox" + pending_rows_filter_sql(xid, id) + "BETWEEN " +
                   std::to_string(row_ids.front()) + " AND " + std::to_string(row_ids.back()) + "; ";
   }
   shard.rows_per_request = kMaxBatchRows;
-  progress_.shards.insert(id);
+  progress_.completed_shards.insert(id);
   return statements;
 }
 

@@ -30,14 +30,14 @@ namespace seshat::postgres {
 
 using backup::FileHandle;
 
-[[nodiscard]] inline Error system_error(const std::string& what) {
+[[nodiscard]] inline Error error_from_errno(const std::string& what) {
   return Error{what + ": " + std::generic_category().message(errno)};
 }
 
 enum class PipeEvent : std::uint8_t { kReadable, kWritable };
 
-// The callbacks of Pipe::watch(). Each watch() calls exactly one callback once, possibly before
-// watch() returns.
+// The callbacks of Pipe::notify_when_ready(). Each notify_when_ready() calls exactly one callback once, possibly before
+// notify_when_ready() returns.
 class PipeWatcher {
  public:
   // Asks the watcher to poll the file descriptor `socket` for the event `what`. The pipe is ready
@@ -45,7 +45,7 @@ class PipeWatcher {
   virtual void watch_socket(int socket, PipeEvent what) = 0;
   // Reports that the pipe is ready. Any thread may call it. If `may_run_inline` is true, the
   // watcher may do brief work on the calling thread.
-  virtual void pipe_is_ready(bool may_run_inline) = 0;
+  virtual void on_pipe_ready(bool may_run_inline) = 0;
 
  protected:
   ~PipeWatcher() = default;
@@ -61,7 +61,7 @@ class Pipe {
   // Writes all `bytes`, blocking while the pipe is full. Returns false if the pipe is broken.
   [[nodiscard]] virtual bool write(std::string_view bytes) = 0;
   // Closes the pipe for writing only. Reading continues.
-  virtual void finish() = 0;
+  virtual void half_close() = 0;
   // Closes both directions, and wakes a blocked read() or write().
   virtual void close() = 0;
 
@@ -73,7 +73,7 @@ class Pipe {
   [[nodiscard]] virtual bool try_write(std::string_view& bytes) = 0;
   // Notifies `watcher` once when try_read() or try_write() is worth retrying. Each value of `what`
   // can have only one watcher at a time.
-  virtual void watch(PipeEvent what, PipeWatcher& watcher) = 0;
+  virtual void notify_when_ready(PipeEvent what, PipeWatcher& watcher) = 0;
 };
 
 // A Pipe that reads from and writes to a socket.
@@ -91,7 +91,7 @@ class Socket final : public Pipe {
     }
   }
   // Waits up to `time` for the socket to become readable, and returns whether it is.
-  [[nodiscard]] bool is_readable(std::chrono::milliseconds time) const {
+  [[nodiscard]] bool wait_until_readable(std::chrono::milliseconds time) const {
     pollfd watched{file_.fd(), POLLIN, 0};
     return ::poll(&watched, 1, static_cast<int>(time.count())) > 0;
   }
@@ -111,7 +111,7 @@ class Socket final : public Pipe {
     }
     return bytes.empty();
   }
-  void finish() override { ::shutdown(file_.fd(), SHUT_WR); }
+  void half_close() override { ::shutdown(file_.fd(), SHUT_WR); }
   void close() override { ::shutdown(file_.fd(), SHUT_RDWR); }
 
   [[nodiscard]] std::optional<std::string_view> try_read() override {
@@ -120,7 +120,7 @@ class Socket final : public Pipe {
   [[nodiscard]] bool try_write(std::string_view& bytes) override {
     return send(bytes, MSG_DONTWAIT);
   }
-  void watch(PipeEvent what, PipeWatcher& watcher) override {
+  void notify_when_ready(PipeEvent what, PipeWatcher& watcher) override {
     watcher.watch_socket(file_.fd(), what);
   }
 
@@ -155,7 +155,7 @@ class Socket final : public Pipe {
 };
 
 // Connects to the Unix socket at `path`.
-[[nodiscard]] inline Result<std::shared_ptr<Socket>> connect_to(const std::string& path) {
+[[nodiscard]] inline Result<std::shared_ptr<Socket>> connect_unix_socket(const std::string& path) {
   sockaddr_un address{};
   address.sun_family = AF_UNIX;
   if (path.size() >= sizeof address.sun_path) {
@@ -167,7 +167,7 @@ class Socket final : public Pipe {
   ::setsockopt(file.fd(), SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof limit);
   if (file.fd() < 0 ||
       ::connect(file.fd(), reinterpret_cast<const sockaddr*>(&address), sizeof address) != 0) {
-    return system_error("the socket of PostgreSQL can't be used");
+    return error_from_errno("the socket of PostgreSQL can't be used");
   }
   auto socket = std::make_shared<Socket>(std::move(file));
   socket->set_timeout({});

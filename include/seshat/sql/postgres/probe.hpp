@@ -25,7 +25,7 @@
 namespace seshat::postgres {
 
 // A health check of this node's PostgreSQL primary. It connects and commits, as a client would.
-class Probe {
+class HealthProbe {
  public:
   // The time between two health checks of PostgreSQL.
   static constexpr std::chrono::milliseconds kInterval{1'500};
@@ -57,7 +57,7 @@ class Probe {
     bool is_blocked = false;  // whether the probe is inside a call to PostgreSQL
   };
 
-  Probe(const Home& home, const Clock& clock) : home_(home), clock_(clock) {}
+  HealthProbe(const PostgresHome& home, const Clock& clock) : home_(home), clock_(clock) {}
 
   // Checks once whether PostgreSQL accepts a connection and completes a commit.
   void run() {
@@ -67,9 +67,9 @@ class Probe {
     std::string code;
     auto connection = Connection::open(home_, {.timeout = std::chrono::seconds(15)}, &code);
     if (const Result<void> attached =
-            connection ? (*connection)->run(kSharedMemoryCheckQuery) : Result<void>();
+            connection ? (*connection)->execute(kSharedMemoryCheckQuery) : Result<void>();
         !attached) {
-      code = (*connection)->code();
+      code = (*connection)->sqlstate();
       connection = attached.error();
     }
     lock.lock();
@@ -78,10 +78,10 @@ class Probe {
     if (!connection) return void(connect_timer_.reason = connection.error().text);
     commit_timer_.begin(clock_.now_ms(), "it completes no commit");
     lock.unlock();
-    const Result<sql::Lsn> written = (*connection)->commit_locally();
+    const Result<sql::Lsn> written = (*connection)->flush_wal_locally();
     lock.lock();
     commit_timer_.is_blocked = false;
-    if (written ? *written <= logged_wal_end_ : is_resource_error((*connection)->code()))
+    if (written ? *written <= replicated_wal_end_ : is_resource_error((*connection)->sqlstate()))
       commit_timer_ = {};
   }
 
@@ -98,10 +98,10 @@ class Probe {
 
   // Returns for how long and why the probe has been failing. Call it often. `logged` is the end of
   // the WAL in the Raft log.
-  [[nodiscard]] Failure check(sql::Lsn logged) {
+  [[nodiscard]] Failure poll_failure(sql::Lsn logged) {
     const std::lock_guard lock(mutex_);
-    if (logged > logged_wal_end_) commit_timer_.note_progress(clock_.now_ms());
-    logged_wal_end_ = std::max(logged_wal_end_, logged);
+    if (logged > replicated_wal_end_) commit_timer_.note_progress(clock_.now_ms());
+    replicated_wal_end_ = std::max(replicated_wal_end_, logged);
     const std::uint64_t now_ms = clock_.now_ms();
     const WaitTimer& longest = connect_timer_.age_ms(now_ms) > commit_timer_.age_ms(now_ms)
                                    ? connect_timer_
@@ -120,7 +120,7 @@ class Probe {
     return code.starts_with("53") || code.starts_with("54");
   }
 
-  const Home& home_;
+  const PostgresHome& home_;
   const Clock& clock_;
   std::atomic<bool> is_lock_table_full_{false};
   std::mutex mutex_;  // guards the members below
@@ -129,7 +129,7 @@ class Probe {
   // Measures how long the health check has been waiting for a commit.
   WaitTimer commit_timer_;
   // The highest WAL position that is known to be in the Raft log.
-  sql::Lsn logged_wal_end_ = 0;
+  sql::Lsn replicated_wal_end_ = 0;
 };
 
 }  // namespace seshat::postgres

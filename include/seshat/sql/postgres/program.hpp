@@ -47,40 +47,40 @@
 namespace seshat::postgres {
 
 // Runs one of PostgreSQL's programs as a child process, and reads its output.
-class Program {
+class Subprocess {
  public:
   struct Options {
     std::vector<std::string> arguments;  // argv, beginning with the program's path
-    std::string input = {};              // file for stdin, relative to `home`; empty: none
-    int output = -1;                     // file descriptor for stdout; -1: use `on_line`
+    std::string input_file = {};         // file for stdin, relative to `home`; empty: none
+    int output_fd = -1;                  // file descriptor for stdout; -1: use `on_line`
     // Called for each line of output; one call at a time, on any thread.
     std::function<void(std::string_view)> on_line = {};
     // File descriptor for stdin; -1: use `input`.
     int input_fd = -1;
   };
 
-  Program(const Home& home, Options options)
-      : home_(home), options_(std::move(options)), thread_([this] { run(); }) {}
-  ~Program() {
-    send(SIGKILL);
+  Subprocess(const PostgresHome& home, Options options)
+      : home_(home), options_(std::move(options)), thread_([this] { spawn_and_wait(); }) {}
+  ~Subprocess() {
+    send_signal(SIGKILL);
     thread_.join();
   }
-  Program(const Program&) = delete;
-  Program& operator=(const Program&) = delete;
+  Subprocess(const Subprocess&) = delete;
+  Subprocess& operator=(const Subprocess&) = delete;
 
   // Sends `signal` to the program, after waiting for it to start.
-  void send(int signal) {
+  void send_signal(int signal) {
     std::unique_lock lock(mutex_);
-    state_changed_.wait(lock, [this] { return pid_ != 0 || result_; });
-    if (!result_) ::kill(pid_, signal);
+    state_changed_.wait(lock, [this] { return pid_ != 0 || exit_result_; });
+    if (!exit_result_) ::kill(pid_, signal);
   }
   // Waits up to `time` for the program to end, and returns its result. Returns nullopt if it or one
   // of its children still runs. An error includes the last error message that the program printed.
-  [[nodiscard]] std::optional<Result<void>> wait(std::chrono::milliseconds time) {
+  [[nodiscard]] std::optional<Result<void>> wait_for_exit(std::chrono::milliseconds time) {
     std::unique_lock lock(mutex_);
     if (time.count() != 0)
-      state_changed_.wait_for(lock, time, [this] { return result_.has_value(); });
-    return result_;
+      state_changed_.wait_for(lock, time, [this] { return exit_result_.has_value(); });
+    return exit_result_;
   }
 
   // Passes all lines that the program has printed so far to the `on_line` callback. Returns
@@ -89,12 +89,12 @@ class Program {
     {
       const std::lock_guard lock(output_mutex_);
       int waiting = 0;
-      if (::ioctl(output_.fd(), FIONREAD, &waiting) != 0) return false;
-      while (waiting > 0) waiting -= std::max(read_some(), 1);
+      if (::ioctl(output_pipe_.fd(), FIONREAD, &waiting) != 0) return false;
+      while (waiting > 0) waiting -= std::max(read_output_chunk(), 1);
     }
     const std::lock_guard lock(mutex_);
     siginfo_t exit_info{};
-    return !result_ &&
+    return !exit_result_ &&
            ::waitid(P_PID, static_cast<id_t>(pid_), &exit_info, WEXITED | WNOWAIT | WNOHANG) == 0 &&
            exit_info.si_pid == 0;
   }
@@ -106,7 +106,7 @@ class Program {
     std::vector<char*> arguments;
     std::vector<char*> environment_variables;
     std::array<std::pair<int, int>, 5> files;  // file descriptors: {in the parent, in the child}
-    std::optional<Account> account;
+    std::optional<OsAccount> account;
     pid_t parent;
     int max_open_files;
   };
@@ -116,23 +116,23 @@ class Program {
   }
 
   // Starts the child process, reads its output until it exits, and stores the result.
-  void run() {
+  void spawn_and_wait() {
     name_this_thread("seshat-program");
     std::array<int, 2> ends{-1, -1};
     const bool has_pipe = ::pipe(ends.data()) == 0;
     {
       const std::lock_guard lock(output_mutex_);
-      output_ = FileHandle(ends[0]);
+      output_pipe_ = FileHandle(ends[0]);
       ::fcntl(ends[0], F_SETFL, O_NONBLOCK);
     }
     const pid_t pid = has_pipe ? spawn(FileHandle(ends[1])) : -1;
-    if (pid < 0) return set_result(system_error(name() + " can't be started"));
+    if (pid < 0) return set_result(error_from_errno(name() + " can't be started"));
     {
       const std::lock_guard lock(mutex_);
       pid_ = pid;
     }
     state_changed_.notify_all();
-    read_all();
+    read_output_until_eof();
     siginfo_t exit_info{};
     while (::waitid(P_PID, static_cast<id_t>(pid), &exit_info, WEXITED | WNOWAIT) != 0 &&
            errno == EINTR) {
@@ -145,28 +145,29 @@ class Program {
       set_result(Error{name() + how + std::to_string(exit_info.si_status) +
                        (last_error_line_.empty() ? "" : ": ") + last_error_line_});
     }
-    ::waitpid(pid, nullptr, 0);  // reap the child last, so that send() can't signal a reused pid
+    ::waitpid(pid, nullptr,
+              0);  // reap the child last, so that send_signal() can't signal a reused pid
   }
   void set_result(Result<void> result) {
     const std::lock_guard lock(mutex_);
-    result_ = std::move(result);
+    exit_result_ = std::move(result);
     state_changed_.notify_all();
   }
 
   // Reads and handles the child process's output until end of file.
-  void read_all() {
-    for (pollfd watched{output_.fd(), POLLIN, 0};;) {
+  void read_output_until_eof() {
+    for (pollfd watched{output_pipe_.fd(), POLLIN, 0};;) {
       ::poll(&watched, 1, -1);
       const std::lock_guard lock(output_mutex_);
-      if (read_some() == 0) return;
+      if (read_output_chunk() == 0) return;
     }
   }
   // Reads a chunk of output, and handles its complete lines, truncating long ones. Returns the
   // result of read(2).
-  int read_some() {
+  int read_output_chunk() {
     constexpr std::size_t kMaxLineBytes = 2000;
     std::array<char, 4096> bytes{};
-    const ssize_t size = ::read(output_.fd(), bytes.data(), bytes.size());
+    const ssize_t size = ::read(output_pipe_.fd(), bytes.data(), bytes.size());
     for (const char c : std::string_view(bytes.data(), std::max<ssize_t>(size, 0))) {
       if (c != '\n' && partial_line_.size() < kMaxLineBytes) partial_line_ += c;
       if (c == '\n' && !partial_line_.empty()) handle_line(std::exchange(partial_line_, {}));
@@ -189,7 +190,7 @@ class Program {
     const auto has = [&](const char* part) { return line.find(part) != std::string::npos; };
     const LogLine parsed = parse_log_line(line);
     const bool is_about_client =
-        parsed.process == "client backend" && !parsed.text.starts_with("PANIC");
+        parsed.backend_type == "client backend" && !parsed.text.starts_with("PANIC");
     if (!is_about_client && line[0] != '\t' && std::ranges::any_of(kErrorMarkers, has) &&
         std::ranges::none_of(kIgnoredErrors, has))
       last_error_line_ = parsed.text;
@@ -198,7 +199,7 @@ class Program {
 
   [[nodiscard]] pid_t spawn(const FileHandle& output) {
     const std::string input_path =
-        options_.input.empty() ? "/dev/null" : home_.path(options_.input);
+        options_.input_file.empty() ? "/dev/null" : home_.access_path(options_.input_file);
     const FileHandle input(
         ::open(input_path.c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
     if (input.fd() < 0) return -1;
@@ -206,14 +207,14 @@ class Program {
     if (const char* libraries = std::getenv("LD_LIBRARY_PATH")) {
       environment_variables.push_back(std::string("LD_LIBRARY_PATH=") + libraries);
     }
-    SpawnPlan plan{pointers_to(options_.arguments),
-                   pointers_to(environment_variables),
+    SpawnPlan plan{to_c_string_array(options_.arguments),
+                   to_c_string_array(environment_variables),
                    {{{options_.input_fd >= 0 ? options_.input_fd : input.fd(), 0},
-                     {options_.output >= 0 ? options_.output : output.fd(), 1},
+                     {options_.output_fd >= 0 ? options_.output_fd : output.fd(), 1},
                      {output.fd(), 2},
-                     {home_.lock_fd(), Home::kLockFd},
-                     {home_.fd(), Home::kDirectoryFd}}},
-                   home_.account(),
+                     {home_.lock_fd(), PostgresHome::kLockFd},
+                     {home_.fd(), PostgresHome::kDirectoryFd}}},
+                   home_.owner_account(),
                    ::getpid(),
                    static_cast<int>(std::clamp(::sysconf(_SC_OPEN_MAX), 1024L, 1L << 20))};
     sigset_t all{};
@@ -222,7 +223,7 @@ class Program {
     return start_child(plan);
   }
   // Returns a null-terminated array of pointers to `texts`, as execve() expects.
-  [[nodiscard]] static std::vector<char*> pointers_to(std::vector<std::string>& texts) {
+  [[nodiscard]] static std::vector<char*> to_c_string_array(std::vector<std::string>& texts) {
     std::vector<char*> pointers(texts.size() + 1);
     std::ranges::transform(texts, pointers.begin(), [](std::string& text) { return text.data(); });
     return pointers;
@@ -243,18 +244,18 @@ class Program {
     for (int signal = 1; signal < NSIG; ++signal) std::signal(signal, SIG_DFL);
     ::setsid();  // keeps Ctrl-C from reaching the child, which the node stops explicitly
     for (auto& [parent_fd, child_fd] : plan.files)
-      parent_fd = ::fcntl(parent_fd, F_DUPFD, Home::kDirectoryFd + 1);
-    for (int fd = 3; fd <= Home::kDirectoryFd; ++fd) ::close(fd);
+      parent_fd = ::fcntl(parent_fd, F_DUPFD, PostgresHome::kDirectoryFd + 1);
+    for (int fd = 3; fd <= PostgresHome::kDirectoryFd; ++fd) ::close(fd);
     for (const auto& [parent_fd, child_fd] : plan.files) ::dup2(parent_fd, child_fd);
-    close_fds_from(Home::kDirectoryFd + 1, plan.max_open_files);
+    close_fds_from(PostgresHome::kDirectoryFd + 1, plan.max_open_files);
     if (::chdir("/") == 0 && drop_privileges(plan)) {
       sigset_t none{};
       sigemptyset(&none);
       ::sigprocmask(SIG_SETMASK, &none, nullptr);
       ::execve(plan.arguments[0], plan.arguments.data(), plan.environment_variables.data());
     }
-    constexpr std::string_view kText = "error: sql.user can't run this program\n";
-    ::_exit(::write(2, kText.data(), kText.size()) < 0 ? 126 : 127);
+    constexpr std::string_view kExecFailedMessage = "error: sql.user can't run this program\n";
+    ::_exit(::write(2, kExecFailedMessage.data(), kExecFailedMessage.size()) < 0 ? 126 : 127);
   }
   // Closes all file descriptors from `first` on. Without close_range(), it stops before `end`.
   static void close_fds_from(int first, int end) {
@@ -267,7 +268,7 @@ class Program {
   // dies. The Linux code makes raw system calls, because after vfork() the C library would switch
   // the account of all threads of the parent.
   [[nodiscard]] static bool drop_privileges(const SpawnPlan& plan) {
-    const std::optional<Account>& to = plan.account;
+    const std::optional<OsAccount>& to = plan.account;
 #ifdef __linux__
     const bool is_changed =
         !to || (::syscall(SYS_setgroups, 0, nullptr) == 0 &&
@@ -279,25 +280,25 @@ class Program {
 #endif
   }
 
-  const Home& home_;
+  const PostgresHome& home_;
   Options options_;
   std::mutex output_mutex_;  // guards the next three members
-  FileHandle output_;
+  FileHandle output_pipe_;
   std::string partial_line_;
   std::string last_error_line_;
   std::mutex mutex_;
   std::condition_variable state_changed_;
   pid_t pid_ = 0;
-  std::optional<Result<void>> result_;
+  std::optional<Result<void>> exit_result_;
   std::thread thread_;
 };
 
 // Runs a program to its end, or kills it when `is_cancelled` becomes true.
-[[nodiscard]] inline Result<void> run(const Home& home, Program::Options options,
-                                      const std::atomic<bool>& is_cancelled) {
-  Program program(home, std::move(options));
+[[nodiscard]] inline Result<void> run_program(const PostgresHome& home, Subprocess::Options options,
+                                              const std::atomic<bool>& is_cancelled) {
+  Subprocess program(home, std::move(options));
   while (!is_cancelled) {
-    if (auto result = program.wait(std::chrono::milliseconds(20))) return *result;
+    if (auto result = program.wait_for_exit(std::chrono::milliseconds(20))) return *result;
   }
   return Error{"it was cancelled"};
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/restored_database.hpp - makes a node's copy of the database from a backup.
 //
-//   write() ... ── tar ──> sql/data ── finish(): PostgreSQL replays the WAL, and opens each database ──> sql/copy
+//   unpack_backup_chunk() ... ── tar ──> sql/data ── finish(): PostgreSQL replays the WAL, and opens each database ──> sql/copy
 //
 // With an archive, PostgreSQL's restore_command prints the name of each WAL file that it needs, and
 // waits at a named pipe until the file is there. So the disk has only a few of these files at a
@@ -25,9 +25,9 @@ namespace seshat::postgres {
 
 // Where a backup begins in the WAL archive. It is parsed from the file backup::kWalOriginFileName.
 struct BackupOrigin {
-  std::string history;  // name of the archive folder with the database's WAL
+  std::string history_name;  // name of the archive folder with the database's WAL
   // The WAL position at which the backup begins.
-  Lsn start = 0;
+  Lsn start_lsn = 0;
 
   // Parses the first line of `text`: a folder name and an LSN. Returns nullopt if it has another
   // form.
@@ -35,22 +35,22 @@ struct BackupOrigin {
     const std::vector<std::string_view> words = split(text.substr(0, text.find('\n')), " ");
     if (words.size() != 2 || words[0].find_first_not_of("0123456789-") != words[0].npos)
       return std::nullopt;
-    return BackupOrigin{std::string(words[0]), lsn_of(words[1])};
+    return BackupOrigin{std::string(words[0]), parse_lsn(words[1])};
   }
 };
 
 // Builds a node's PostgreSQL data directory from a backup.
-class RestoredDatabase {
+class DatabaseRestorer {
  public:
   // The value of `until_us` that makes finish() replay the entire archive.
-  static constexpr std::uint64_t kLatest = ~std::uint64_t{0};
+  static constexpr std::uint64_t kUntilLatestCommit = ~std::uint64_t{0};
 
   // Prepares a restore into `home`. It uses only `config.archive_dir` and `config.postgres_dir`.
-  RestoredDatabase(Home home, const Config::Sql& config)
+  DatabaseRestorer(PostgresHome home, const Config::Sql& config)
       : home_(std::move(home)), config_(config) {}
 
   // Unpacks the next bytes of the backup (backup/sql_file.hpp).
-  [[nodiscard]] Result<void> write(std::string_view bytes);
+  [[nodiscard]] Result<void> unpack_backup_chunk(std::string_view bytes);
   // Completes the restore, replaying archived WAL up to the time `until_us`. If `until_us` is
   // nullopt or before the backup, no archived WAL is replayed. With `force`, a database that
   // can't be opened is not an error. Returns the time of the last commit replayed from the
@@ -59,7 +59,9 @@ class RestoredDatabase {
                                              std::optional<std::uint64_t> until_us, bool force);
 
   // Returns the names of the databases that finish(), called with `force`, could not open.
-  [[nodiscard]] const std::vector<std::string>& unusable() const { return unusable_databases_; }
+  [[nodiscard]] const std::vector<std::string>& unusable_databases() const {
+    return unusable_databases_;
+  }
 
  private:
   // Closes tar's input, and waits until tar has unpacked the backup.
@@ -67,36 +69,38 @@ class RestoredDatabase {
   [[nodiscard]] Result<void> open_archive();
   [[nodiscard]] Result<void> find_target_commit(std::uint64_t until_us);
   // Runs PostgreSQL's recovery, which replays the WAL up to `target_commit_` if that is set.
-  [[nodiscard]] Result<void> replay();
+  [[nodiscard]] Result<void> replay_wal();
   [[nodiscard]] Result<bool> fetch_wal_file(const std::string& name);
   // Checks that each restored database can be opened. With `force`, unusable databases are no
   // error.
-  [[nodiscard]] Result<void> open_databases(bool force);
+  [[nodiscard]] Result<void> verify_databases(bool force);
   // Runs `query` in `database` with PostgreSQL in single-user mode. `on_line` gets each line of
   // output.
   [[nodiscard]] Result<void> run_single_user(
       const std::string& database, const std::string& query,
       const std::function<void(std::string_view)>& on_line = {}) const {
-    if (Result<void> written = home_.write("script", query + "\n", Home::Sync::kNo); !written)
+    if (Result<void> written =
+            home_.write_file_atomically("script", query + "\n", PostgresHome::Sync::kNo);
+        !written)
       return written;
-    return run(
+    return run_program(
         home_,
-        {{bin_dir_ + "/postgres", "--single", "-D", home_.child_path("data"), "--", database},
+        {{bin_dir_ + "/postgres", "--single", "-D", home_.subprocess_path("data"), "--", database},
          "script",
          -1,
          on_line},
         false);
   }
 
-  Home home_;
+  PostgresHome home_;
   const Config::Sql& config_;
   std::string bin_dir_;
   std::vector<std::string> unusable_databases_;
-  std::optional<Program> tar_;
+  std::optional<Subprocess> tar_;
   std::optional<Socket> tar_input_;
-  std::optional<ArchivedWal> wal_;
+  std::optional<WalArchiveReader> archive_reader_;
   Lsn backup_end_lsn_ = 0;
-  ArchivedWal::Record target_commit_;  // the last commit to replay from the archive, if any
+  WalArchiveReader::Record target_commit_;  // the last commit to replay from the archive, if any
   // Whether replayed WAL files are kept, because PostgreSQL rereads prepared transactions from
   // them.
   bool keeps_replayed_wal_ = false;
@@ -106,142 +110,146 @@ class RestoredDatabase {
 // Bodies
 // =================================================================================================
 
-inline Result<void> RestoredDatabase::write(std::string_view bytes) {
+inline Result<void> DatabaseRestorer::unpack_backup_chunk(std::string_view bytes) {
   if (!tar_) {
     std::array<int, 2> ends{};
     if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
-      return system_error("tar can't be started");
+      return error_from_errno("tar can't be started");
     tar_input_.emplace(FileHandle(ends[0]));
     const FileHandle tar_end(ends[1]);
     home_.make_directory("data");
-    tar_.emplace(home_,
-                 Program::Options{.arguments = unpack_command(home_, "data"), .input_fd = ends[1]});
-    // Wait until tar has started and inherited its socket. send() does the waiting; signal 0 has no
+    tar_.emplace(home_, Subprocess::Options{.arguments = tar_extract_command(home_, "data"),
+                                            .input_fd = ends[1]});
+    // Wait until tar has started and inherited its socket. send_signal() does the waiting; signal 0 has no
     // effect.
-    tar_->send(0);
+    tar_->send_signal(0);
   }
   if (tar_input_->write(bytes)) return {};
   const Result<void> ended = end_unpacking();
   return ended ? Error{"tar has ended early"} : ended;
 }
 
-inline Result<void> RestoredDatabase::end_unpacking() {
-  tar_input_->finish();
-  const Result<void> ended = tar_->wait(std::chrono::hours(1)).value_or(Error{"tar does not end"});
+inline Result<void> DatabaseRestorer::end_unpacking() {
+  tar_input_->half_close();
+  const Result<void> ended =
+      tar_->wait_for_exit(std::chrono::hours(1)).value_or(Error{"tar does not end"});
   return ended ? ended
-               : Error{"the SQL database can't be written to " + home_.name_of("data") +
+               : Error{"the SQL database can't be written to " + home_.absolute_path("data") +
                        "; is its disk full? " + ended.error().text};
 }
 
-inline Result<std::uint64_t> RestoredDatabase::finish(std::uint64_t taken_at_ms,
+inline Result<std::uint64_t> DatabaseRestorer::finish(std::uint64_t taken_at_ms,
                                                       std::optional<std::uint64_t> until_us,
                                                       bool force) {
   Result<void> done = end_unpacking();
   if (!done) return done.error();
   const auto installation = find_installation(
-      config_.postgres_dir, detail::leading_number(home_.read("data/PG_VERSION")));
+      config_.postgres_dir, detail::leading_number(home_.read_file("data/PG_VERSION")));
   if (!installation)
     return Error{installation.error().text +
                  " (in --config FILE, or as SESHAT_SQL_POSTGRES_DIR); --without-sql leaves the SQL "
                  "database out"};
-  bin_dir_ = installation->bin;
+  bin_dir_ = installation->bin_dir;
   if (until_us && *until_us / 1000 > taken_at_ms) {
     done = open_archive();
     if (done) done = find_target_commit(*until_us);
   }
-  if (done) done = replay();
-  if (done) done = open_databases(force);
+  if (done) done = replay_wal();
+  if (done) done = verify_databases(force);
   for (const char* name : {"script", "databases", "answers"}) home_.remove(name);
-  for (const std::string_view name : {backup::kSqlTrailerName, backup::kWalOriginFileName})
+  for (const std::string_view name : {backup::kSqlTrailerFileName, backup::kWalOriginFileName})
     home_.remove("data/" + std::string(name));
   if (done)
-    done =
-        run(home_, {{bin_dir_ + "/initdb", "--sync-only", "--pgdata=" + home_.child_path("data")}},
-            false);
-  const sql::Copy copy{sql::Copy::Kind::kPrimary, system_random() | 1, system_random() | 1};
-  if (done) done = home_.write("copy", sql::encode(copy), Home::Sync::kYes);
+    done = run_program(
+        home_, {{bin_dir_ + "/initdb", "--sync-only", "--pgdata=" + home_.subprocess_path("data")}},
+        false);
+  const sql::LocalCopyMetadata copy{sql::LocalCopyMetadata::Kind::kPrimary, system_random() | 1,
+                                    system_random() | 1};
+  if (done) done = home_.write_file_atomically("copy", sql::encode(copy), PostgresHome::Sync::kYes);
   if (!done) return done.error();
   return target_commit_.commit_us;
 }
 
-inline Result<void> RestoredDatabase::open_archive() {
+inline Result<void> DatabaseRestorer::open_archive() {
   const auto origin =
-      BackupOrigin::parse(home_.read("data/" + std::string(backup::kWalOriginFileName)));
+      BackupOrigin::parse(home_.read_file("data/" + std::string(backup::kWalOriginFileName)));
   if (!origin) return Error{"this backup is older than the archive: use a newer one"};
-  const std::string history = backup::join_path(config_.archive_dir, origin->history);
+  const std::string history = backup::join_path(config_.archive_dir, origin->history_name);
   auto folders = node_folders(history);
   if (!folders) return folders.error();
   if (folders->empty())
     return Error{history + ", the archive of this backup's database, is missing"};
-  folders->insert(folders->begin(), home_.name_of("data/pg_wal"));
-  Result<ArchivedWal> own = ArchivedWal::open({folders->front()});
-  Result<ArchivedWal> all = ArchivedWal::open(*folders);
+  folders->insert(folders->begin(), home_.absolute_path("data/pg_wal"));
+  Result<WalArchiveReader> own = WalArchiveReader::open({folders->front()});
+  Result<WalArchiveReader> all = WalArchiveReader::open(*folders);
   if (!own || !all) return own ? all.error() : own.error();
   // Parse the start position from backup_label, which begins "START WAL LOCATION: 0/2000028 ...".
-  const std::string label = home_.read("data/backup_label");
+  const std::string label = home_.read_file("data/backup_label");
   backup_end_lsn_ =
-      lsn_of(std::string_view(label).substr(std::min(label.find(": ") + 2, label.size())));
-  while (const auto record = own->read(backup_end_lsn_)) {
+      parse_lsn(std::string_view(label).substr(std::min(label.find(": ") + 2, label.size())));
+  while (const auto record = own->read_record(backup_end_lsn_)) {
     keeps_replayed_wal_ = keeps_replayed_wal_ || record->is_prepare;
     backup_end_lsn_ = record->next;
   }
-  wal_.emplace(*std::move(all));
+  archive_reader_.emplace(*std::move(all));
   return {};
 }
 
 // Sets `target_commit_` to the last archived commit up to `until_us`. PostgreSQL's recovery_target_time
 // is not used, because it replays until just before the next commit. If that is a DROP DATABASE,
 // the database's files would already be deleted.
-inline Result<void> RestoredDatabase::find_target_commit(std::uint64_t until_us) {
+inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us) {
   Lsn position = backup_end_lsn_;
   std::uint64_t newest_us = 0;
-  while (const auto record = wal_->read(position)) {
+  while (const auto record = archive_reader_->read_record(position)) {
     position = record->next;
     if (record->commit_us > until_us) return {};
     if (record->commit_us != 0) target_commit_ = *record;
     newest_us = std::max(newest_us, record->commit_us);
     keeps_replayed_wal_ = keeps_replayed_wal_ || record->is_prepare;
   }
-  const bool has_gap = wal_->has_wal_after(position);
-  if (newest_us == until_us || (until_us == kLatest && !has_gap)) return {};
+  const bool has_gap = archive_reader_->has_wal_after(position);
+  if (newest_us == until_us || (until_us == kUntilLatestCommit && !has_gap)) return {};
   const std::string last_commit_text =
       newest_us == 0 ? "it adds no commit to this backup"
                      : "its last commit is from " + format_iso_time(newest_us);
   if (!has_gap)
     return Error{"the archive ends before " + format_iso_time(until_us) + "; " + last_commit_text +
                  ". Use --until latest"};
-  return Error{"the archive has a gap: " + wal_->file_at(position) +
+  return Error{"the archive has a gap: " + archive_reader_->segment_name_at(position) +
                " is missing or damaged in the folder of every node. Before the gap, " +
                last_commit_text +
                ". Name that time, use a newer backup, or add the folders of other nodes"};
 }
 
-inline Result<void> RestoredDatabase::replay() {
+inline Result<void> DatabaseRestorer::replay_wal() {
   constexpr std::string_view kWalRequestPrefix = "seshat needs ";
   std::string settings =
       "hot_standby = off\nfsync = off\nlog_line_prefix = ''\nexit_on_error = "
       "on\nmax_prepared_transactions = 1000\nmin_wal_size = 32MB\nwal_recycle = off\n";
   Result<void> done;
   if (target_commit_.commit_us != 0) {
-    const std::uint32_t timeline = wal_->timeline_at(target_commit_.begin);
+    const std::uint32_t timeline = archive_reader_->timeline_at(target_commit_.begin);
     settings +=
         "recovery_target_action = promote\nrecovery_target_timeline = " + std::to_string(timeline) +
-        "\nrecovery_target_lsn = " + in_quotes(text_of(target_commit_.begin)) +
+        "\nrecovery_target_lsn = " + quote_sql(format_lsn(target_commit_.begin)) +
         "\nrestore_command = 'echo " + std::string(kWalRequestPrefix) +
         "%f >&2; read has < ../answers && [ $has = yes ] && mv ../fetched %p'\n";
-    done = home_.write("data/recovery.signal", {}, Home::Sync::kNo);
+    done = home_.write_file_atomically("data/recovery.signal", {}, PostgresHome::Sync::kNo);
     if (done && timeline > 1)
-      done = home_.write(std::string(kWalDirectory) + history_name(timeline),
-                         wal_->history_of(timeline), Home::Sync::kNo);
-    const ActingAs owner = home_.as_owner();
-    if (::mkfifo(home_.path("answers").c_str(), 0600) != 0)
-      return system_error(home_.name_of("answers") + " can't be created");
+      done = home_.write_file_atomically(std::string(kWalDirectory) + history_file_name(timeline),
+                                         archive_reader_->timeline_history_text(timeline),
+                                         PostgresHome::Sync::kNo);
+    const ScopedFilesystemUser owner = home_.impersonate_owner();
+    if (::mkfifo(home_.access_path("answers").c_str(), 0600) != 0)
+      return error_from_errno(home_.absolute_path("answers") + " can't be created");
   }
-  if (done) done = home_.write("data/postgresql.conf", settings, Home::Sync::kNo);
+  if (done)
+    done = home_.write_file_atomically("data/postgresql.conf", settings, PostgresHome::Sync::kNo);
   if (!done) return done;
   const FileHandle answers = home_.open_file("answers", O_RDWR);
   const auto answer = [&](std::string_view line) {
-    if (!wal_ || !line.starts_with(kWalRequestPrefix)) return;
+    if (!archive_reader_ || !line.starts_with(kWalRequestPrefix)) return;
     const Result<bool> has = fetch_wal_file(std::string(line.substr(kWalRequestPrefix.size())));
     if (!has) done = has.error();
     (void)backup::write_all(answers.fd(), has && *has ? "yes\n" : "no\n", {});
@@ -250,7 +258,7 @@ inline Result<void> RestoredDatabase::replay() {
       "postgres",
       "COPY (SELECT (datconnlimit = -2)::int || encode(textsend(datname), 'hex') FROM "
       "pg_database WHERE datdba <> 10 AND datallowconn) TO " +
-          in_quotes(home_.child_path("databases")),
+          quote_sql(home_.subprocess_path("databases")),
       answer);
   return replayed || !done ? done
                            : Error{"the SQL database does not start: " + replayed.error().text};
@@ -258,23 +266,24 @@ inline Result<void> RestoredDatabase::replay() {
 
 // Writes the archived WAL file `name` to the file "fetched", for restore_command. Returns false if
 // PostgreSQL should look for the file in pg_wal instead.
-inline Result<bool> RestoredDatabase::fetch_wal_file(const std::string& name) {
+inline Result<bool> DatabaseRestorer::fetch_wal_file(const std::string& name) {
   const std::optional<Lsn> start = segment_start(name);
-  if (!start || *start + kSegmentBytes <= backup_end_lsn_ || *start >= target_commit_.next)
+  if (!start || *start + kWalSegmentBytes <= backup_end_lsn_ || *start >= target_commit_.next)
     return false;
   for (const std::string& old : home_.list(kWalDirectory)) {
     const Lsn at = segment_start(old).value_or(0);
-    if (!keeps_replayed_wal_ && at > backup_end_lsn_ && at + kSegmentBytes < *start)
+    if (!keeps_replayed_wal_ && at > backup_end_lsn_ && at + kWalSegmentBytes < *start)
       home_.remove(std::string(kWalDirectory) + old);
   }
-  if (Result<void> written = home_.write("fetched", wal_->segment(*start), Home::Sync::kNo);
+  if (Result<void> written = home_.write_file_atomically(
+          "fetched", archive_reader_->assemble_segment(*start), PostgresHome::Sync::kNo);
       !written)
     return written.error();
   return true;
 }
 
-inline Result<void> RestoredDatabase::open_databases(bool force) {
-  const std::string lines = home_.read("databases");
+inline Result<void> DatabaseRestorer::verify_databases(bool force) {
+  const std::string lines = home_.read_file("databases");
   for (const std::string_view line : split(lines, "\n")) {
     const std::string name = decode_hex_words({&line, 1}).front();
     if (line[0] == '1' && (force || target_commit_.commit_us == 0)) continue;

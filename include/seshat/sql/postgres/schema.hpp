@@ -12,8 +12,8 @@
 // (sql/server/key_queries.hpp). They are members of the extension plpgsql, which every database has.
 // So pg_dump leaves them out, and a dump can be restored anywhere.
 //
-// The comment of the schema is its version. To change the schema, add a step to kSchemaSteps, and
-// raise kClusterVersion. A primary upgrades each database before it lets a client in.
+// The comment of the schema is its version. To change the schema, add a step to kSchemaMigrations, and
+// raise kGlobalObjectsVersion. A primary upgrades each database before it lets a client in.
 //
 // These scripts are also for `postgres --single -j`, where an empty line ends a transaction.
 #ifndef SESHAT_SQL_POSTGRES_SCHEMA_HPP
@@ -26,7 +26,7 @@
 
 namespace seshat::postgres {
 
-inline constexpr std::string_view kCreateInitialRoles = R"sql(
+inline constexpr std::string_view kCreateInitialRolesSql = R"sql(
 CREATE ROLE seshat_keys;
 CREATE ROLE seshat_local LOGIN CREATEDB IN ROLE seshat_keys;
 )sql";
@@ -34,7 +34,7 @@ CREATE ROLE seshat_local LOGIN CREATEDB IN ROLE seshat_keys;
 // Idempotent SQL script that creates Seshat's roles. If a user-created role already has one of
 // these names, the script renames that role. A role counts as user-created if one of its members
 // has the ADMIN option.
-inline constexpr std::string_view kCreateRoles = R"sql(DO $$
+inline constexpr std::string_view kCreateRolesSql = R"sql(DO $$
 DECLARE each record;
 BEGIN
   FOR each IN SELECT name, to_regrole(name)::oid AS id
@@ -57,7 +57,7 @@ END $$;
 )sql";
 
 // The schema migrations: step n upgrades version n to n + 1. Never change an existing step.
-inline constexpr std::array<std::string_view, 2> kSchemaSteps = {
+inline constexpr std::array<std::string_view, 2> kSchemaMigrations = {
     R"sql(CREATE SCHEMA seshat;
 CREATE SEQUENCE seshat.outbox_ids;
 CREATE TABLE seshat.outbox (
@@ -90,14 +90,14 @@ CREATE FUNCTION seshat.take_turn() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN EN
 CREATE CONSTRAINT TRIGGER take_turn AFTER INSERT ON seshat.outbox INITIALLY DEFERRED
   FOR EACH ROW EXECUTE FUNCTION seshat.take_turn();
 )sql"};
-inline constexpr std::uint64_t kSchemaVersion = kSchemaSteps.size();
+inline constexpr std::uint64_t kSchemaVersion = kSchemaMigrations.size();
 
 // SQL script that defines the functions of the schema `seshat`. Each upgrade runs it after the
 // migrations. The script qualifies variable types with their schema, because PL/pgSQL may compile a
 // function with a search_path that a user has chosen. Only seshat.connect() runs as the superuser,
 // which dblink requires. That function is safe, because it takes no input and PostgreSQL resolves
 // the names in its body when it is created.
-inline constexpr std::string_view kCreateFunctions =
+inline constexpr std::string_view kCreateFunctionsSql =
     R"sql(CREATE OR REPLACE FUNCTION seshat.connect() RETURNS text
   SECURITY DEFINER SET search_path = pg_catalog, pg_temp
   RETURN seshat.link('seshat', format('host=%L port=5433 user=keys dbname=keys',
@@ -201,7 +201,7 @@ END $$;
 // - Users lose pg_logical_emit_message: PostgreSQL 15 can't replay a record of over 1 GB.
 // - The database's owner may use the schema: vacuumdb fails unless it can name all tables.
 // Both changes are recorded in pg_init_privs, so that pg_dump leaves them out.
-inline constexpr std::string_view kAdjustPrivileges = R"sql(DO $$ DECLARE id regprocedure; BEGIN
+inline constexpr std::string_view kAdjustPrivilegesSql = R"sql(DO $$ DECLARE id regprocedure; BEGIN
   FOR id IN SELECT oid FROM pg_proc
       WHERE proname = 'pg_logical_emit_message' AND oid < 16384 AND proacl IS NULL LOOP
     EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC; GRANT EXECUTE ON FUNCTION %1$s TO seshat_owner', id);
@@ -231,7 +231,7 @@ inline constexpr std::string_view kStandInRolesQuery = R"sql((
 }
 
 // Subquery for the oids of the roles that `seshat sql` has created, including seshat_local.
-inline constexpr std::string_view kManagedRoles =
+inline constexpr std::string_view kManagedRolesQuery =
     "(SELECT member FROM pg_auth_members WHERE roleid IN (SELECT oid FROM pg_authid WHERE rolname "
     "IN ('seshat_users', 'seshat_readers', 'seshat_operator')))";
 
@@ -243,7 +243,7 @@ inline constexpr std::string_view kManagedRoles =
   return login_role_sql() +
          " IN (WITH RECURSIVE admitted AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND "
          "(current_setting('server_version_num')::int < 160000 OR oid IN " +
-         std::string(kManagedRoles) +
+         std::string(kManagedRolesQuery) +
          ") UNION SELECT roleid FROM pg_auth_members, admitted WHERE member = admitted.oid AND "
          "admin_option AND grantor = 10) "
          "SELECT oid::int8 FROM admitted JOIN pg_authid USING (oid) WHERE rolcanlogin)";
@@ -255,32 +255,32 @@ inline constexpr std::string_view kSchemaVersionQuery =
     "SELECT coalesce(obj_description('seshat'::regnamespace, 'pg_namespace'), '1')";
 // The version of Seshat's server-wide objects in PostgreSQL: its roles and the database template0.
 // A release of Seshat accepts a stored version that is higher than its own.
-inline constexpr std::uint64_t kClusterVersion = 3;
-inline constexpr std::string_view kClusterVersionQuery =
+inline constexpr std::uint64_t kGlobalObjectsVersion = 3;
+inline constexpr std::string_view kGlobalObjectsVersionQuery =
     "SELECT coalesce(shobj_description('seshat_keys'::regrole, 'pg_authid'), '1')";
 
 // Returns the script that upgrades a database's schema from `version`, in one transaction. Version
 // 0 means that the database has no schema yet.
-[[nodiscard]] inline std::string schema_upgrade(std::uint64_t version) {
+[[nodiscard]] inline std::string schema_upgrade_sql(std::uint64_t version) {
   std::string script;
-  for (; version < kSchemaVersion; ++version) script += kSchemaSteps.at(version);
-  return script.append(kCreateFunctions).append(kAdjustPrivileges) +
+  for (; version < kSchemaVersion; ++version) script += kSchemaMigrations.at(version);
+  return script.append(kCreateFunctionsSql).append(kAdjustPrivilegesSql) +
          "COMMENT ON SCHEMA seshat IS '" + std::to_string(kSchemaVersion) + "';\n";
 }
 
-// Returns the last SQL statements of an upgrade to kClusterVersion. They restrict access and
+// Returns the last SQL statements of an upgrade to kGlobalObjectsVersion. They restrict access and
 // record the version. The database `keys` only reserves its name, and refuses connections so that
 // tools skip it. Users may create nothing in the database `postgres`, where operators have their
 // full rights.
-[[nodiscard]] inline std::string finish_cluster_upgrade_sql() {
+[[nodiscard]] inline std::string finish_global_upgrade_sql() {
   return "ALTER DATABASE keys ALLOW_CONNECTIONS false; ALTER DATABASE template0 ALLOW_CONNECTIONS "
          "false; REVOKE TEMPORARY ON DATABASE postgres FROM PUBLIC; COMMENT ON ROLE seshat_keys IS "
          "'" +
-         std::to_string(kClusterVersion) + "';\n";
+         std::to_string(kGlobalObjectsVersion) + "';\n";
 }
 
 // SQL script that creates the initial databases. Run it after adding Seshat's schema to template1.
-inline constexpr std::string_view kCreateInitialDatabases = R"sql(
+inline constexpr std::string_view kCreateInitialDatabasesSql = R"sql(
 DROP DATABASE postgres;
 
 CREATE DATABASE postgres STRATEGY file_copy;

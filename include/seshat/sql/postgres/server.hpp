@@ -42,24 +42,24 @@ namespace seshat::postgres {
 // Runs and controls the PostgreSQL server of this node.
 class Server final : public sql::Postgres {
  public:
-  Server(const Config& config, Home& home, const sql::Group& group, EarlyCommits& early_commits,
-         Logger logger)
+  Server(const Config& config, PostgresHome& home, const sql::Group& group,
+         EarlyCommitCounter& early_commits, Logger logger)
       : config_(config.sql),
         min_free_disk_bytes_(config.limits.min_free_disk_mb << 20),
         home_(home),
         group_(group),
-        early_commits_(early_commits),
+        early_commit_counter_(early_commits),
         logger_(std::move(logger)) {}
   // Stops PostgreSQL, cleanly if possible, so that the next start needs no crash recovery.
   ~Server() override {
-    early_commits_.watch(nullptr);
-    copy_maker_.reset();
+    early_commit_counter_.watch_server_log(nullptr);
+    data_dir_builder_.reset();
     wal_stream_.reset();
     control_connection_.reset();
     for (const int signal : {SIGINT, SIGQUIT}) {
-      if (!program_) return;
-      program_->send(signal);
-      if (program_->wait(std::chrono::seconds(10))) return;
+      if (!postgres_process_) return;
+      postgres_process_->send_signal(signal);
+      if (postgres_process_->wait_for_exit(std::chrono::seconds(10))) return;
     }
   }
   Server(const Server&) = delete;
@@ -69,122 +69,129 @@ class Server final : public sql::Postgres {
 
   // Returns the version and platform of the PostgreSQL installation for `database`, or an error if
   // this node can't run the database.
-  [[nodiscard]] Result<sql::Database> check(const sql::Database& database) override;
+  [[nodiscard]] Result<sql::DatabaseIdentity> check_compatibility(
+      const sql::DatabaseIdentity& database) override;
   // Checks the progress of the PostgreSQL process and of any database copy, and returns the status.
   [[nodiscard]] Status poll() override;
   // Returns why PostgreSQL has failed, according to its log output.
-  [[nodiscard]] FailureCause cause() override {
-    if (program_) (void)program_->drain_output();
+  [[nodiscard]] FailureCause failure_cause() override {
+    if (postgres_process_) (void)postgres_process_->drain_output();
     return failure_cause_;
   }
   [[nodiscard]] bool is_disk_low() override { return home_.free_bytes() < min_free_disk_bytes_; }
 
   // Returns the stored metadata of the data directory. First swaps in a new data directory, if one
   // is ready.
-  [[nodiscard]] sql::Copy load() override {
+  [[nodiscard]] sql::LocalCopyMetadata load_copy_metadata() override {
     if (!swap_in_new_data_dir()) return {};
-    const Result<sql::Copy> copy = sql::decode<sql::Copy>(home_.read("copy"));
-    return copy && home_.has("data/PG_VERSION") ? *copy : sql::Copy{};
+    const Result<sql::LocalCopyMetadata> copy =
+        sql::decode<sql::LocalCopyMetadata>(home_.read_file("copy"));
+    return copy && home_.contains("data/PG_VERSION") ? *copy : sql::LocalCopyMetadata{};
   }
   // Syncs the WAL files, and then durably stores `copy`, the metadata of this node's database
   // files.
-  [[nodiscard]] Result<void> save(const sql::Copy& copy) override {
+  [[nodiscard]] Result<void> save_copy_metadata(const sql::LocalCopyMetadata& copy) override {
     if (Result<void> synced = wal_files_.sync(); !synced) return synced;
-    return home_.write("copy", sql::encode(copy), Home::Sync::kYes);
+    return home_.write_file_atomically("copy", sql::encode(copy), PostgresHome::Sync::kYes);
   }
-  [[nodiscard]] Result<void> write(const sql::Piece& piece) override {
+  [[nodiscard]] Result<void> write_wal(const sql::WalPiece& piece) override {
     return wal_files_.write(piece);
   }
   // Returns whether the stopped server is still a replica, that is, whether standby.signal exists.
   // A promotion removes that file before writing any WAL.
   [[nodiscard]] bool is_still_replica() override {
-    if (!home_.has("data/standby.signal")) return false;
+    if (!home_.contains("data/standby.signal")) return false;
     wal_files_.remove_aborted_timelines();
     return true;
   }
 
-  void make_copy(const CopyPlan& plan) override {
+  void begin_database_copy(const CopyPlan& plan) override {
     failure_cause_ = FailureCause::kOther;
-    if (Result<void> finished = swap_in_new_data_dir(); !finished) return fail(finished.error());
-    copy_maker_.emplace(CopyMaker::Environment{config_, home_, *installation_, logger_, group_,
-                                               min_free_disk_bytes_},
-                        plan);
-    activity_ = Activity::kCopying;
+    if (Result<void> finished = swap_in_new_data_dir(); !finished)
+      return stop_with_error(finished.error());
+    data_dir_builder_.emplace(
+        DataDirectoryBuilder::Environment{config_, home_, *installation_, logger_, group_,
+                                          min_free_disk_bytes_},
+        plan);
+    state_ = LifecycleState::kCopying;
   }
-  [[nodiscard]] Result<void> install_copy(const sql::Copy& copy) override {
+  [[nodiscard]] Result<void> install_copy(const sql::LocalCopyMetadata& copy) override {
     (void)wal_files_.sync();  // closes the open WAL file in the old data directory
-    const Result<void> decided = home_.write("next-copy", sql::encode(copy), Home::Sync::kYes);
+    const Result<void> decided =
+        home_.write_file_atomically("next-copy", sql::encode(copy), PostgresHome::Sync::kYes);
     return decided ? swap_in_new_data_dir() : decided;
   }
-  void demote(const sql::WalLog& log) override;
-  void start(sql::Copy::Kind as) override;
-  [[nodiscard]] Result<Replay> replay(const sql::WalLog& log) override;
-  void end_queries() override {
+  void demote(const sql::WalMetadata& log) override;
+  void start(sql::LocalCopyMetadata::Kind as) override;
+  [[nodiscard]] Result<ReplayProgress> replay_progress(const sql::WalMetadata& log) override;
+  void terminate_sessions() override {
     (void)query_row(
         "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_get_activity(NULL) "
         "WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()",
         1);
   }
   void promote() override {
-    target_activity_ = Activity::kPrimary;
-    activity_ = Activity::kStarting;
-    end_queries();
+    target_state_ = LifecycleState::kPrimary;
+    state_ = LifecycleState::kStarting;
+    terminate_sessions();
     const auto requested = query_row("SELECT pg_promote(false)", 1);
-    if (!requested) fail(requested.error());
+    if (!requested) stop_with_error(requested.error());
   }
   // Queries the primary's timeline and WAL positions.
-  [[nodiscard]] Result<PrimaryWalState> origin() override;
-  void stream(std::shared_ptr<sql::WalFeed> feed) override {
+  [[nodiscard]] Result<PrimaryWalState> primary_wal_state() override;
+  void stream_wal(std::shared_ptr<sql::WalFeed> feed) override {
     wal_stream_.reset();
-    auto connection = Connection::open(home_, {Port::kServer, "postgres", true, kTimeout});
-    if (!connection) return fail(connection.error());
+    auto connection =
+        Connection::open(home_, {Port::kLocalServer, "postgres", true, kReplyTimeout});
+    if (!connection) return stop_with_error(connection.error());
     wal_stream_.emplace(*std::move(connection), std::move(feed));
   }
   // Sets whether transactions are read-only by default. Call it repeatedly, because writing the
   // configuration file may fail on a full disk.
   void set_read_only(bool is_read_only) override {
-    if (is_read_only == is_read_only_ || !program_ ||
-        !write_settings(config_, home_, "data", minimum_settings_, is_read_only))
+    if (is_read_only == is_read_only_ || !postgres_process_ ||
+        !write_config_files(config_, home_, "data", minimum_settings_, is_read_only))
       return;
     is_read_only_ = is_read_only;
-    program_->send(SIGHUP);
+    postgres_process_->send_signal(SIGHUP);
   }
   // Starts or polls a checkpoint. Returns true once it has ended, or if it can't be started.
-  [[nodiscard]] bool checkpoint() override {
-    if (checkpoint_connection_) return checkpoint_connection_->socket().is_readable({});
+  [[nodiscard]] bool start_or_poll_checkpoint() override {
+    if (checkpoint_connection_) return checkpoint_connection_->socket().wait_until_readable({});
     auto opened = Connection::open(home_, {});
     if (!opened) return true;
     checkpoint_connection_ = *std::move(opened);
-    return !checkpoint_connection_->socket().write(pgwire::Body().text("CHECKPOINT").message('Q'));
+    return !checkpoint_connection_->socket().write(
+        pgwire::MessageBuilder().add_cstring("CHECKPOINT").to_message('Q'));
   }
-  void shut_down() override {
+  void shut_down_cleanly() override {
     control_connection_.reset();
     checkpoint_connection_.reset();
-    activity_ = Activity::kShuttingDown;
-    if (program_) program_->send(SIGINT);
+    state_ = LifecycleState::kShuttingDown;
+    if (postgres_process_) postgres_process_->send_signal(SIGINT);
   }
-  void stop() override;
+  void stop_immediately() override;
 
  private:
   // The timeout for each answer of PostgreSQL on this class's connections.
-  static constexpr std::chrono::seconds kTimeout{15};
+  static constexpr std::chrono::seconds kReplyTimeout{15};
   static constexpr std::uint64_t kInstallationSearchIntervalMs = 3'000;
   static constexpr std::uint64_t kSigkillDelayMs = 8'000;
 
   // Stops PostgreSQL, and records `error` as the reason.
-  void fail(const Error& error) {
-    stop();
+  void stop_with_error(const Error& error) {
+    stop_immediately();
     failure_ = error;
   }
   [[nodiscard]] Result<Connection::Row> query_row(std::string_view query, std::size_t columns) {
     if (!control_connection_) {
-      auto opened = Connection::open(home_, {Port::kServer, "postgres", false, kTimeout});
+      auto opened = Connection::open(home_, {Port::kLocalServer, "postgres", false, kReplyTimeout});
       if (!opened) return opened.error();
       control_connection_ = *std::move(opened);
     }
-    return control_connection_->row(query, columns);
+    return control_connection_->query_row(query, columns);
   }
-  void handle_line(std::string_view line);
+  void handle_log_line(std::string_view line);
   [[nodiscard]] Result<void> swap_in_new_data_dir();
   [[nodiscard]] std::map<std::string, std::string> read_control_file();
   // Returns the lowest values that a replica may use for settings such as max_connections.
@@ -194,39 +201,41 @@ class Server final : public sql::Postgres {
   const Config::Sql& config_;
   const std::uint64_t min_free_disk_bytes_;
   // The directory <data_dir>/sql, which holds PostgreSQL's files.
-  Home& home_;
+  PostgresHome& home_;
   const sql::Group& group_;
   // Counts the commits that PostgreSQL has made visible without waiting for replication.
-  EarlyCommits& early_commits_;
+  EarlyCommitCounter& early_commit_counter_;
   const Logger logger_;
   BootClock clock_;
   Result<Installation> installation_ = Error{};
   // PostgreSQL's major version in the data directory when this node started. It selects the
   // installation while the Raft log records no version yet, as after a restore.
   const std::uint32_t initial_major_version_ =
-      detail::leading_number(home_.read("data/PG_VERSION"));
+      detail::leading_number(home_.read_file("data/PG_VERSION"));
   std::uint32_t searched_major_version_ = 0;  // version passed to the last find_installation()
   std::uint64_t next_installation_search_ms_ = 0;
   // Writes the WAL from the Raft log to PostgreSQL's WAL files.
   WalFiles wal_files_{home_};
 
-  Activity activity_ = Activity::kStopped;
-  Activity target_activity_ = Activity::kReplica;  // the role that the starting server should reach
+  LifecycleState state_ = LifecycleState::kStopped;
+  LifecycleState target_state_ =
+      LifecycleState::kReplica;  // the role that the starting server should reach
   std::uint64_t sigkill_deadline_ms_ = 0;
   bool is_read_only_ = false;
   // Lower bounds for numeric settings in postgresql.conf.
   MinimumSettings minimum_settings_;
-  std::string wal_wait_line_;           // the server's last "waiting for WAL" log line
-  std::atomic<int> wal_wait_count_{0};  // how often the server has repeated `wal_wait_line_`
+  std::string last_wal_wait_message_;  // the server's last "waiting for WAL" log line
+  std::atomic<int> wal_wait_count_{
+      0};  // how often the server has repeated `last_wal_wait_message_`
   // Whether the remaining lines of the current log message are dropped: they may contain a
   // password.
   bool is_redacting_message_ = false;
   std::atomic<FailureCause> failure_cause_{FailureCause::kOther};
   std::future<void> old_data_deletion_;  // background deletion of a replaced data directory
   std::optional<Error> failure_;
-  std::optional<CopyMaker> copy_maker_;
+  std::optional<DataDirectoryBuilder> data_dir_builder_;
   // The `postgres` child process.
-  std::optional<Program> program_;
+  std::optional<Subprocess> postgres_process_;
   std::unique_ptr<Connection> control_connection_;
   std::unique_ptr<Connection> checkpoint_connection_;
   std::optional<WalStream> wal_stream_;
@@ -236,7 +245,8 @@ class Server final : public sql::Postgres {
 // Bodies
 // =================================================================================================
 
-inline Result<sql::Database> Server::check(const sql::Database& database) {
+inline Result<sql::DatabaseIdentity> Server::check_compatibility(
+    const sql::DatabaseIdentity& database) {
   const std::uint32_t major = database.major != 0 ? database.major : initial_major_version_;
   const bool is_new_version = major != 0 && major != searched_major_version_;
   if (is_new_version || (!installation_ && clock_.now_ms() >= next_installation_search_ms_)) {
@@ -246,103 +256,106 @@ inline Result<sql::Database> Server::check(const sql::Database& database) {
   }
   if (!installation_) return installation_.error();
   if (!home_.try_lock()) {
-    return Error{"programs of an earlier start still run; `fuser " + home_.name_of("lock") +
+    return Error{"programs of an earlier start still run; `fuser " + home_.absolute_path("lock") +
                  "` shows them"};
   }
   utsname system{};
   ::uname(&system);
   const std::string platform = system.machine;
   if (database.token == 0 || database.platform == platform)
-    return sql::Database{0, installation_->major, platform};
+    return sql::DatabaseIdentity{0, installation_->major, platform};
   return Error{"the database was made on " + database.platform + ", and can't run on " + platform};
 }
 
 inline Server::Status Server::poll() {
-  const bool should_run = activity_ != Activity::kStopping;
+  const bool should_run = state_ != LifecycleState::kStopping;
   std::optional<Lsn> copied_to_lsn;
-  if (const auto made = copy_maker_ ? copy_maker_->take_result() : std::nullopt) {
-    copy_maker_.reset();
+  if (const auto made = data_dir_builder_ ? data_dir_builder_->take_result() : std::nullopt) {
+    data_dir_builder_.reset();
     if (should_run && *made) copied_to_lsn = **made;
     if (should_run && !*made) failure_ = made->error();
   }
-  if (const auto ended = program_ ? program_->wait({}) : std::nullopt) {
+  if (const auto ended = postgres_process_ ? postgres_process_->wait_for_exit({}) : std::nullopt) {
     wal_stream_.reset();
     control_connection_.reset();
-    early_commits_.watch(nullptr);
-    program_.reset();
+    early_commit_counter_.watch_server_log(nullptr);
+    postgres_process_.reset();
     checkpoint_connection_.reset();
-    const bool is_planned = activity_ == Activity::kShuttingDown && *ended;
+    const bool is_planned = state_ == LifecycleState::kShuttingDown && *ended;
     if (should_run && !is_planned)
       failure_ = *ended ? Error{"something has stopped PostgreSQL"} : ended->error();
   }
-  if (!copy_maker_ && !program_) {
-    activity_ = Activity::kStopped;
-    return {activity_, std::exchange(failure_, std::nullopt), copied_to_lsn};
+  if (!data_dir_builder_ && !postgres_process_) {
+    state_ = LifecycleState::kStopped;
+    return {state_, std::exchange(failure_, std::nullopt), copied_to_lsn};
   }
-  if (activity_ == Activity::kStarting) poll_startup();
-  if (!should_run && program_ && clock_.now_ms() >= sigkill_deadline_ms_) program_->send(SIGKILL);
-  return {activity_};
+  if (state_ == LifecycleState::kStarting) poll_startup();
+  if (!should_run && postgres_process_ && clock_.now_ms() >= sigkill_deadline_ms_)
+    postgres_process_->send_signal(SIGKILL);
+  return {state_};
 }
 
 // Starts PostgreSQL as a primary or a replica. It first removes stale lock files, because
 // PostgreSQL would take a zombie process for their live owner. On a replica it also removes the
 // replication slot, which would retain WAL forever.
-inline void Server::start(sql::Copy::Kind as) {
-  for (const std::string& file :
-       {std::string("data/postmaster.pid"), Home::socket(Port::kServer) + ".lock",
-        std::string("data/promote")}) {
+inline void Server::start(sql::LocalCopyMetadata::Kind as) {
+  for (const std::string& file : {std::string("data/postmaster.pid"),
+                                  PostgresHome::socket_file_name(Port::kLocalServer) + ".lock",
+                                  std::string("data/promote")}) {
     home_.remove(file);
   }
-  target_activity_ = as == sql::Copy::Kind::kPrimary ? Activity::kPrimary : Activity::kReplica;
+  target_state_ = as == sql::LocalCopyMetadata::Kind::kPrimary ? LifecycleState::kPrimary
+                                                               : LifecycleState::kReplica;
   is_read_only_ = false;
-  failure_cause_ = home_.has("data/PG_VERSION") ? FailureCause::kOther : FailureCause::kData;
+  failure_cause_ = home_.contains("data/PG_VERSION") ? FailureCause::kOther : FailureCause::kData;
   home_.remove("next");
   minimum_settings_ =
-      target_activity_ == Activity::kReplica ? replica_minimum_settings() : MinimumSettings{};
-  Result<void> setup_result = write_settings(config_, home_, "data", minimum_settings_);
-  if (setup_result && target_activity_ == Activity::kReplica) {
+      target_state_ == LifecycleState::kReplica ? replica_minimum_settings() : MinimumSettings{};
+  Result<void> setup_result = write_config_files(config_, home_, "data", minimum_settings_);
+  if (setup_result && target_state_ == LifecycleState::kReplica) {
     home_.remove("data/pg_replslot/seshat");
-    if (!home_.has("data/standby.signal")) {
+    if (!home_.contains("data/standby.signal")) {
       failure_cause_ = FailureCause::kData;
-      setup_result = Error{home_.name_of("data/standby.signal") + " is missing"};
+      setup_result = Error{home_.absolute_path("data/standby.signal") + " is missing"};
     }
   }
-  if (!setup_result) return fail(setup_result.error());
+  if (!setup_result) return stop_with_error(setup_result.error());
   wal_wait_count_ = 0;
-  program_.emplace(
-      home_, Program::Options{{installation_->bin + "/postgres", "-D", home_.child_path("data")},
-                              {},
-                              -1,
-                              [this](std::string_view line) { handle_line(line); }});
-  early_commits_.watch(&*program_);
-  activity_ = Activity::kStarting;
+  postgres_process_.emplace(
+      home_, Subprocess::Options{
+                 {installation_->bin_dir + "/postgres", "-D", home_.subprocess_path("data")},
+                 {},
+                 -1,
+                 [this](std::string_view line) { handle_log_line(line); }});
+  early_commit_counter_.watch_server_log(&*postgres_process_);
+  state_ = LifecycleState::kStarting;
 }
 
-inline void Server::handle_line(std::string_view line) {
+inline void Server::handle_log_line(std::string_view line) {
   const LogLine parsed = parse_log_line(line);
-  early_commits_.note_log_line(parsed);
-  if (parsed.shows_damage()) failure_cause_ = FailureCause::kData;
-  if (parsed.shows_crashed_backend() && failure_cause_ == FailureCause::kOther)
+  early_commit_counter_.note_log_line(parsed);
+  if (parsed.reports_corruption()) failure_cause_ = FailureCause::kData;
+  if (parsed.reports_backend_crash() && failure_cause_ == FailureCause::kOther)
     failure_cause_ = FailureCause::kBackend;
-  if (parsed.process == "startup" && parsed.text.starts_with("LOG:  waiting for WAL")) {
-    wal_wait_count_ = std::exchange(wal_wait_line_, line) == line ? wal_wait_count_ + 1 : 0;
+  if (parsed.backend_type == "startup" && parsed.text.starts_with("LOG:  waiting for WAL")) {
+    wal_wait_count_ = std::exchange(last_wal_wait_message_, line) == line ? wal_wait_count_ + 1 : 0;
     return;
   }
   if (parsed.pid.empty() && is_redacting_message_) return;
   std::string text(truncate_before_secrets(parsed.text));
   is_redacting_message_ = text.size() < parsed.text.size();
   if (is_redacting_message_) text += "...";
-  logger_.log(level_of(text), "PostgreSQL", {{"text", text}, {"pid", parsed.pid}});
+  logger_.log(log_level_of(text), "PostgreSQL", {{"text", text}, {"pid", parsed.pid}});
 }
 
 // Replaces the data directory with the new one in sql/next, if install_copy() has marked the new
 // one as complete. The function can be repeated after a crash at any point.
 inline Result<void> Server::swap_in_new_data_dir() {
-  if (old_data_deletion_.valid() && !home_.has("next-copy")) return {};
+  if (old_data_deletion_.valid() && !home_.contains("next-copy")) return {};
   Result<void> done;
-  if (home_.has("next-copy")) {
-    if (home_.has("next") && home_.has("data")) done = home_.rename("data", "old");
-    if (done && home_.has("next")) done = home_.rename("next", "data");
+  if (home_.contains("next-copy")) {
+    if (home_.contains("next") && home_.contains("data")) done = home_.rename("data", "old");
+    if (done && home_.contains("next")) done = home_.rename("next", "data");
     if (done) done = home_.rename("next-copy", "copy");
   }
   if (done) old_data_deletion_ = std::async(std::launch::async, [this] { home_.remove("old"); });
@@ -351,14 +364,14 @@ inline Result<void> Server::swap_in_new_data_dir() {
 
 // Turns a stopped primary into a replica, if it has shut down cleanly and `log` has all its WAL.
 // `log` has all the WAL if it has the shutdown checkpoint, which is the last record.
-inline void Server::demote(const sql::WalLog& log) {
+inline void Server::demote(const sql::WalMetadata& log) {
   auto control = read_control_file();
-  const Lsn last = lsn_of(control["Latest checkpoint location"]);
+  const Lsn last = parse_lsn(control["Latest checkpoint location"]);
   if (control["Database cluster state"] != "shut down" || last >= log.end ||
-      wal_files_.is_record_incomplete(log.current().number, last, log.end))
+      wal_files_.is_record_incomplete(log.current_timeline().number, last, log.end))
     return;
   // Ignore a write error. If standby.signal is missing, pg_rewind later makes the server a replica.
-  (void)home_.write("data/standby.signal", {}, Home::Sync::kYes);
+  (void)home_.write_file_atomically("data/standby.signal", {}, PostgresHome::Sync::kYes);
 }
 
 // Runs pg_controldata, and returns the values that it prints, by label.
@@ -371,9 +384,10 @@ inline std::map<std::string, std::string> Server::read_control_file() {
     const std::size_t value = line.find_first_not_of(": ", colon);
     if (value != std::string_view::npos) values.emplace(line.substr(0, colon), line.substr(value));
   };
-  (void)run(home_,
-            {{installation_->bin + "/pg_controldata", home_.child_path("data")}, {}, -1, take},
-            false);
+  (void)run_program(
+      home_,
+      {{installation_->bin_dir + "/pg_controldata", home_.subprocess_path("data")}, {}, -1, take},
+      false);
   return values;
 }
 
@@ -381,36 +395,35 @@ inline std::map<std::string, std::string> Server::read_control_file() {
 // replica's limits must be at least as high.
 inline MinimumSettings Server::replica_minimum_settings() {
   auto control = read_control_file();
-  return {{"max_connections", number_of(control["max_connections setting"])},
-          {"max_locks_per_transaction", number_of(control["max_locks_per_xact setting"])},
-          {"max_prepared_transactions", number_of(control["max_prepared_xacts setting"])},
-          {"max_worker_processes", number_of(control["max_worker_processes setting"])}};
+  return {{"max_connections", parse_uint_or_zero(control["max_connections setting"])},
+          {"max_locks_per_transaction", parse_uint_or_zero(control["max_locks_per_xact setting"])},
+          {"max_prepared_transactions", parse_uint_or_zero(control["max_prepared_xacts setting"])},
+          {"max_worker_processes", parse_uint_or_zero(control["max_worker_processes setting"])}};
 }
 
-// Checks whether the starting server has reached `target_activity_`, and updates `activity_`. The
+// Checks whether the starting server has reached `target_state_`, and updates `state_`. The
 // last line of postmaster.pid says when the server accepts connections.
 inline void Server::poll_startup() {
   constexpr int kMaxWalWaits = 500;  // ten seconds, at one retry every 20 ms
   if (!control_connection_ && wal_wait_count_ > kMaxWalWaits) {
     failure_cause_ = FailureCause::kData;
-    return fail({"the replica lacks WAL that it needs to start"});
+    return stop_with_error({"the replica lacks WAL that it needs to start"});
   }
   if (!control_connection_ &&
-      home_.read("data/postmaster.pid").find("\nready") == std::string::npos)
+      home_.read_file("data/postmaster.pid").find("\nready") == std::string::npos)
     return;
   const auto row = query_row("SELECT pg_is_in_recovery()", 1);
-  if (!row) return fail(row.error());
-  if ((*row)[0] == (target_activity_ == Activity::kReplica ? "t" : "f"))
-    activity_ = target_activity_;
+  if (!row) return stop_with_error(row.error());
+  if ((*row)[0] == (target_state_ == LifecycleState::kReplica ? "t" : "f")) state_ = target_state_;
 }
 
-inline void Server::stop() {
-  activity_ = Activity::kStopping;
+inline void Server::stop_immediately() {
+  state_ = LifecycleState::kStopping;
   sigkill_deadline_ms_ = clock_.now_ms() + kSigkillDelayMs;
-  if (copy_maker_) copy_maker_->cancel();
-  if (program_) {
-    program_->send(SIGQUIT);
-    program_->send(SIGCONT);
+  if (data_dir_builder_) data_dir_builder_->cancel();
+  if (postgres_process_) {
+    postgres_process_->send_signal(SIGQUIT);
+    postgres_process_->send_signal(SIGCONT);
   }
   wal_stream_.reset();
   control_connection_.reset();
@@ -419,7 +432,7 @@ inline void Server::stop() {
 // Returns how far the PostgreSQL replica has replayed the WAL. The replay is complete when at
 // most a partial record is left in `log`. A promotion must wait for a complete replay, because a
 // promoted server does not look for more WAL in its files.
-inline Result<Server::Replay> Server::replay(const sql::WalLog& log) {
+inline Result<Server::ReplayProgress> Server::replay_progress(const sql::WalMetadata& log) {
   const auto row = query_row(
       "SELECT pg_last_wal_replay_lsn(), EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE "
       "backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'), "
@@ -427,27 +440,28 @@ inline Result<Server::Replay> Server::replay(const sql::WalLog& log) {
       3);
   if (!row) return row.error();
   if ((*row)[2] == "t") return Error{"the replica restarts, because the primary has higher limits"};
-  Replay replay{lsn_of((*row)[0]), (*row)[1] == "t"};
+  ReplayProgress replay{parse_lsn((*row)[0]), (*row)[1] == "t"};
   replay.is_complete =
       replay.position >= log.end ||
-      (replay.is_waiting && replay.position > log.current().begins_at &&
-       wal_files_.is_record_incomplete(log.current().number, replay.position, log.end));
+      (replay.is_waiting && replay.position > log.current_timeline().begins_at &&
+       wal_files_.is_record_incomplete(log.current_timeline().number, replay.position, log.end));
   return replay;
 }
 
-inline Result<Server::PrimaryWalState> Server::origin() {
+inline Result<Server::PrimaryWalState> Server::primary_wal_state() {
   const auto row = query_row(
       "SELECT pg_walfile_name(pg_current_wal_insert_lsn()), pg_current_wal_flush_lsn(), redo_lsn "
       "FROM pg_control_checkpoint()",
       3);
   if (!row) return row.error();
   PrimaryWalState origin;
-  origin.timeline = static_cast<std::uint32_t>(from_hex((*row)[0].substr(0, 8)));
-  origin.flushed = lsn_of((*row)[1]);
-  origin.checkpoint = lsn_of((*row)[2]);
-  origin.history = home_.read(std::string(kWalDirectory) + history_name(origin.timeline));
-  const Forks forks = parse_timeline_history(origin.history);
-  if (!forks.empty()) std::tie(origin.parent, origin.fork) = *forks.rbegin();
+  origin.timeline = static_cast<std::uint32_t>(parse_hex_prefix((*row)[0].substr(0, 8)));
+  origin.flushed_lsn = parse_lsn((*row)[1]);
+  origin.redo_lsn = parse_lsn((*row)[2]);
+  origin.timeline_history =
+      home_.read_file(std::string(kWalDirectory) + history_file_name(origin.timeline));
+  const TimelineSwitchPoints forks = parse_timeline_history(origin.timeline_history);
+  if (!forks.empty()) std::tie(origin.parent_timeline, origin.fork_lsn) = *forks.rbegin();
   return origin;
 }
 

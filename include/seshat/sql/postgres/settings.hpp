@@ -26,7 +26,7 @@ namespace seshat::postgres {
 inline constexpr std::string_view kLocalUser = "seshat_local";
 // The database that the role kLocalUser owns. `seshat sql user app` renames kLocalUser to "app",
 // and gives the role a password.
-inline constexpr std::string_view kFirstDatabase = "app";
+inline constexpr std::string_view kDefaultDatabase = "app";
 // The pseudo-database in which SQL clients send Redis commands.
 inline constexpr std::string_view kKeysDatabase = "keys";
 
@@ -34,21 +34,22 @@ inline constexpr std::string_view kKeysDatabase = "keys";
 // fewer than two connections.
 inline constexpr std::uint64_t kSpareConnections = 8;
 // The number of extra connections beyond sql.max_connections for clients that are logging in.
-inline constexpr std::uint64_t kLoginConnections = 16;
+inline constexpr std::uint64_t kConnectionsForLogins = 16;
 
 using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds of settings, by name
 
 // Returns the text of postgresql.conf. Later lines win, so Seshat's defaults come first, then
 // sql.settings, and then the settings that must not change.
-[[nodiscard]] inline std::string server_settings(const Config::Sql& sql, const Home& home,
-                                                 const MinimumSettings& minimums,
-                                                 bool is_read_only) {
+[[nodiscard]] inline std::string postgresql_conf_text(const Config::Sql& sql,
+                                                      const PostgresHome& home,
+                                                      const MinimumSettings& minimums,
+                                                      bool is_read_only) {
   // The node enforces sql.max_connections itself, so PostgreSQL's limit is higher. Each client may
   // need a second connection, for the outbox worker of its database. The reserved connections are
   // for the node, and for processes that are exiting.
   constexpr std::uint64_t kReservedConnections = 16;
-  const std::uint64_t connections =
-      2 * (sql.max_connections + kSpareConnections) + kLoginConnections + 3 * kReservedConnections;
+  const std::uint64_t connections = 2 * (sql.max_connections + kSpareConnections) +
+                                    kConnectionsForLogins + 3 * kReservedConnections;
   config::SqlSettings settings = {
       // Without this check, a long query would keep running after its server has died.
       {"client_connection_check_interval", "1s"},
@@ -73,13 +74,13 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
        {"max_connections", std::to_string(connections)},
        {"max_replication_slots", "32"},
        {"max_wal_senders", "32"},
-       {"port", std::to_string(static_cast<int>(Port::kServer))},
+       {"port", std::to_string(static_cast<int>(Port::kLocalServer))},
        // PostgreSQL must not restart itself after a crash. sql::Keeper restarts it instead, so that
        // the WAL can be replicated first.
        {"restart_after_crash", "off"},
        {"superuser_reserved_connections", std::to_string(kReservedConnections)},
        {"synchronous_standby_names", "seshat"},
-       {"unix_socket_directories", home.child_path()},
+       {"unix_socket_directories", home.subprocess_path()},
        {"wal_sender_timeout", "0"}});
   for (const auto& [name, minimum] : minimums) {
     const auto own = std::ranges::find(settings.rbegin(), settings.rend(), name,
@@ -91,23 +92,27 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
   if (is_read_only) settings.emplace_back("default_transaction_read_only", "on");
   std::string text = "# Seshat writes this file at each start. Use sql.settings to change it.\n";
   for (const auto& [name, value] : settings)
-    text.append(name).append(" = ").append(in_quotes(value)) += '\n';
+    text.append(name).append(" = ").append(quote_sql(value)) += '\n';
   return text;
 }
 
 // Writes pg_hba.conf and postgresql.conf into the data directory `folder`, which is in `home`.
-[[nodiscard]] inline Result<void> write_settings(const Config::Sql& sql, const Home& home,
-                                                 const std::string& folder,
-                                                 const MinimumSettings& minimums = {},
-                                                 bool is_read_only = false) {
-  const std::string admin(kAdmin);
+[[nodiscard]] inline Result<void> write_config_files(const Config::Sql& sql,
+                                                     const PostgresHome& home,
+                                                     const std::string& folder,
+                                                     const MinimumSettings& minimums = {},
+                                                     bool is_read_only = false) {
+  const std::string admin(kSuperuserName);
   const std::string access = "local replication " + admin + " trust\nlocal all " + admin + "," +
                              std::string(kLocalUser) +
                              ",+seshat_stand_ins trust\nlocal all all scram-sha-256\n";
-  if (Result<void> done = home.write(folder + "/pg_hba.conf", access, Home::Sync::kNo); !done)
+  if (Result<void> done =
+          home.write_file_atomically(folder + "/pg_hba.conf", access, PostgresHome::Sync::kNo);
+      !done)
     return done;
-  return home.write(folder + "/postgresql.conf", server_settings(sql, home, minimums, is_read_only),
-                    Home::Sync::kNo);
+  return home.write_file_atomically(folder + "/postgresql.conf",
+                                    postgresql_conf_text(sql, home, minimums, is_read_only),
+                                    PostgresHome::Sync::kNo);
 }
 
 }  // namespace seshat::postgres

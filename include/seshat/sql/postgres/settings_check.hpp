@@ -24,21 +24,22 @@ namespace detail {
 
 // Tries the settings on a new database. Returns PostgreSQL's error message, or "" if they work. The
 // first run of `postgres` checks the values and their combination; the second begins a session.
-[[nodiscard]] inline Result<std::string> try_settings(const Config::Sql& config, const Home& home,
+[[nodiscard]] inline Result<std::string> try_settings(const Config::Sql& config,
+                                                      const PostgresHome& home,
                                                       const std::string& bin) {
-  const std::string data = home.child_path("data");
-  Result<void> done = run(home,
-                          {{bin + "/initdb", "--no-sync", "--locale=C", "--encoding=UTF8",
-                            "--username=" + std::string(kAdmin), data}},
-                          false);
-  if (done) done = write_settings(config, home, "data");
+  const std::string data = home.subprocess_path("data");
+  Result<void> done = run_program(home,
+                                  {{bin + "/initdb", "--no-sync", "--locale=C", "--encoding=UTF8",
+                                    "--username=" + std::string(kSuperuserName), data}},
+                                  false);
+  if (done) done = write_config_files(config, home, "data");
   if (!done) return done.error();
-  done = run(home, {{bin + "/postgres", "-C", "shared_memory_size", "-D", data}}, false);
+  done = run_program(home, {{bin + "/postgres", "-C", "shared_memory_size", "-D", data}}, false);
   if (done) {
-    done = run(home,
-               {{bin + "/postgres", "--single", "-D", data, "-F", "-B", "128", "-c",
-                 "huge_pages=off", "postgres"}},
-               false);
+    done = run_program(home,
+                       {{bin + "/postgres", "--single", "-D", data, "-F", "-B", "128", "-c",
+                         "huge_pages=off", "postgres"}},
+                       false);
   }
   if (done) return std::string();
   const std::string& text = done.error().text;
@@ -54,15 +55,15 @@ namespace detail {
     return Error{"sql.settings was not checked: " + why.text};
   };
   const auto found = find_installation(config.sql.postgres_dir,
-                                       data_directory_major(config.node.data_dir + "/sql/data"));
+                                       data_directory_version(config.node.data_dir + "/sql/data"));
   if (!found) return unchecked(found.error());
   std::error_code error;
   std::string folder = std::filesystem::temp_directory_path(error) / "seshat-check-XXXXXX";
   if (::mkdtemp(folder.data()) == nullptr)
-    return unchecked(system_error(folder + " can't be created (set TMPDIR)"));
-  const Result<Home> home = Home::open(folder, config.sql.user);
+    return unchecked(error_from_errno(folder + " can't be created (set TMPDIR)"));
+  const Result<PostgresHome> home = PostgresHome::open(folder, config.sql.user);
   const Result<std::string> problem =
-      home ? detail::try_settings(config.sql, *home, found->bin) : home.error();
+      home ? detail::try_settings(config.sql, *home, found->bin_dir) : home.error();
   if (home) home->remove("data");
   ::rmdir((folder + "/sql").c_str());
   ::rmdir(folder.c_str());

@@ -33,33 +33,33 @@
 
 namespace seshat::postgres {
 
-using sql::kSegmentBytes;
+using sql::kWalSegmentBytes;
 using sql::Lsn;
 
 inline constexpr Lsn kPageBytes = 8192;
 inline constexpr std::string_view kWalDirectory = "data/pg_wal/";
 
-[[nodiscard]] inline std::string segment_name(std::uint32_t timeline, Lsn position) {
+[[nodiscard]] inline std::string segment_file_name(std::uint32_t timeline, Lsn position) {
   std::string name;
   append_hex(name, timeline, 8);
   append_hex(name, position >> 32, 8);
-  append_hex(name, (position & 0xffffffff) / kSegmentBytes, 8);
+  append_hex(name, (position & 0xffffffff) / kWalSegmentBytes, 8);
   return to_upper(name);
 }
-[[nodiscard]] inline std::string history_name(std::uint32_t timeline) {
-  return segment_name(timeline, 0).substr(0, 8) + ".history";
+[[nodiscard]] inline std::string history_file_name(std::uint32_t timeline) {
+  return segment_file_name(timeline, 0).substr(0, 8) + ".history";
 }
 
 // The WAL position at which each ancestor of a timeline ends, by timeline number.
-using Forks = std::map<std::uint32_t, Lsn>;
+using TimelineSwitchPoints = std::map<std::uint32_t, Lsn>;
 
 // Parses a timeline history file. Each line has a timeline, its end position, and a reason.
-[[nodiscard]] inline Forks parse_timeline_history(std::string_view history) {
-  Forks forks;
+[[nodiscard]] inline TimelineSwitchPoints parse_timeline_history(std::string_view history) {
+  TimelineSwitchPoints forks;
   for (const std::string_view line : split(history, "\n")) {
     const std::vector<std::string_view> words = split(line, "\t");
     const auto timeline = words.size() < 2 ? std::nullopt : parse_number<std::uint32_t>(words[0]);
-    if (timeline) forks[*timeline] = lsn_of(words[1]);
+    if (timeline) forks[*timeline] = parse_lsn(words[1]);
   }
   return forks;
 }
@@ -67,7 +67,7 @@ using Forks = std::map<std::uint32_t, Lsn>;
 // Returns `position`, moved past the page header if a page begins there.
 [[nodiscard]] constexpr Lsn skip_page_header(Lsn position) {
   if (position % kPageBytes != 0) return position;
-  return position + (position % kSegmentBytes == 0 ? 40 : 24);
+  return position + (position % kWalSegmentBytes == 0 ? 40 : 24);
 }
 // Returns the end of a record of `length` bytes that begins at `position`, without its padding.
 [[nodiscard]] constexpr Lsn record_end(Lsn position, std::uint64_t length) {
@@ -88,18 +88,20 @@ class WalFiles {
       : home_(home), folder_(folder) {}
 
   // Writes a chunk of WAL into the segment files at its WAL position.
-  [[nodiscard]] Result<void> write(const sql::Piece& piece) {
+  [[nodiscard]] Result<void> write(const sql::WalPiece& piece) {
     if (piece.beginning && piece.beginning->parent != 0) {
       if (Result<void> forked = create_timeline_files(piece); !forked) return forked;
     }
     Lsn position = piece.offset;
     for (std::string_view rest = piece.bytes; !rest.empty();) {
-      if (Result<void> opened = open(file_of(piece.timeline, position)); !opened) return opened;
-      const Lsn offset = position % kSegmentBytes;
+      if (Result<void> opened = open_segment(segment_path(piece.timeline, position)); !opened)
+        return opened;
+      const Lsn offset = position % kWalSegmentBytes;
       const ssize_t size = ::pwrite(file_.fd(), rest.data(),
-                                    std::min<std::size_t>(rest.size(), kSegmentBytes - offset),
+                                    std::min<std::size_t>(rest.size(), kWalSegmentBytes - offset),
                                     static_cast<off_t>(offset));
-      if (size <= 0) return system_error(home_.name_of(open_file_name_) + " can't be written");
+      if (size <= 0)
+        return error_from_errno(home_.absolute_path(open_file_name_) + " can't be written");
       rest.remove_prefix(static_cast<std::size_t>(size));
       position += static_cast<Lsn>(size);
     }
@@ -112,21 +114,22 @@ class WalFiles {
     const FileHandle file = std::exchange(file_, FileHandle());
     const std::string name = std::exchange(open_file_name_, {});
     if (file.fd() < 0 || backup::sync_file(file.fd())) return {};
-    return system_error(home_.name_of(name) + " can't be synced");
+    return error_from_errno(home_.absolute_path(name) + " can't be synced");
   }
 
   // Returns whether the WAL record at `position` extends beyond `end`. Returns false if in doubt.
   [[nodiscard]] bool is_record_incomplete(std::uint32_t timeline, Lsn position, Lsn end) const {
     constexpr std::uint64_t kRecordHeaderBytes = 24;
     if (record_end(position, kRecordHeaderBytes) > end) return true;
-    const std::string length =
-        read(file_of(timeline, position), skip_page_header(position) % kSegmentBytes, 4);
+    const std::string length = read_file_range(segment_path(timeline, position),
+                                               skip_page_header(position) % kWalSegmentBytes, 4);
     if (length.size() != 4 || record_end(position, read_little_endian(length)) <= end) return false;
     // Check that each later page header has the flag for a continued record. The flag is missing if
     // a primary has abandoned the record after a crash, and written new records in its place.
     for (Lsn page = position - position % kPageBytes + kPageBytes; skip_page_header(page) <= end;
          page += kPageBytes) {
-      const std::string flags = read(file_of(timeline, page), page % kSegmentBytes + 2, 2);
+      const std::string flags =
+          read_file_range(segment_path(timeline, page), page % kWalSegmentBytes + 2, 2);
       if (flags.empty() || (read_little_endian(flags) & 1) == 0) return false;
     }
     return true;
@@ -134,12 +137,15 @@ class WalFiles {
 
   // Returns whether all WAL files from `first` up to `end` exist, on `timeline` or its ancestors.
   // If the timeline changes within a segment, only the latest timeline's file must exist.
-  [[nodiscard]] bool covers(std::uint32_t timeline, Lsn first, Lsn end) const {
-    const Forks forks = parse_timeline_history(home_.read(folder_ + history_name(timeline)));
-    for (Lsn position = first - first % kSegmentBytes; position < end; position += kSegmentBytes) {
+  [[nodiscard]] bool has_all_segments(std::uint32_t timeline, Lsn first, Lsn end) const {
+    const TimelineSwitchPoints forks =
+        parse_timeline_history(home_.read_file(folder_ + history_file_name(timeline)));
+    for (Lsn position = first - first % kWalSegmentBytes; position < end;
+         position += kWalSegmentBytes) {
       const auto ancestor = std::ranges::find_if(
-          forks, [&](const auto& fork) { return fork.second >= position + kSegmentBytes; });
-      if (!home_.has(file_of(ancestor == forks.end() ? timeline : ancestor->first, position)))
+          forks, [&](const auto& fork) { return fork.second >= position + kWalSegmentBytes; });
+      if (!home_.contains(
+              segment_path(ancestor == forks.end() ? timeline : ancestor->first, position)))
         return false;
     }
     return true;
@@ -149,9 +155,9 @@ class WalFiles {
   // such a file, and another server may reuse its timeline number for a different fork.
   void remove_aborted_timelines() const {
     for (const std::string& name : home_.list(folder_)) {
-      const auto timeline = static_cast<std::uint32_t>(from_hex(name.substr(0, 8)));
+      const auto timeline = static_cast<std::uint32_t>(parse_hex_prefix(name.substr(0, 8)));
       if (name.size() != 24 || timeline <= 1) continue;
-      if (!home_.has(folder_ + history_name(timeline))) {
+      if (!home_.contains(folder_ + history_file_name(timeline))) {
         home_.remove(folder_ + name);
       }
     }
@@ -159,12 +165,12 @@ class WalFiles {
 
  private:
   // Returns the path of the WAL file that contains `position` on `timeline`.
-  [[nodiscard]] std::string file_of(std::uint32_t timeline, Lsn position) const {
-    return folder_ + segment_name(timeline, position);
+  [[nodiscard]] std::string segment_path(std::uint32_t timeline, Lsn position) const {
+    return folder_ + segment_file_name(timeline, position);
   }
   // Returns `size_bytes` bytes of the file `name` from `offset`, or "" if they can't be read.
-  [[nodiscard]] std::string read(const std::string& name, Lsn offset,
-                                 std::size_t size_bytes) const {
+  [[nodiscard]] std::string read_file_range(const std::string& name, Lsn offset,
+                                            std::size_t size_bytes) const {
     const FileHandle file = home_.open_file(name, O_RDONLY);
     std::string bytes(size_bytes, '\0');
     const ssize_t size = ::pread(file.fd(), bytes.data(), size_bytes, static_cast<off_t>(offset));
@@ -172,15 +178,17 @@ class WalFiles {
   }
 
   // Opens the WAL file `name` for writing, and creates it if needed. Syncs the previous file first.
-  [[nodiscard]] Result<void> open(const std::string& name) {
+  [[nodiscard]] Result<void> open_segment(const std::string& name) {
     if (name == open_file_name_) return {};
     if (Result<void> synced = sync(); !synced) return synced;
-    if (!home_.has(name)) {
-      if (Result<void> made = home_.write(name, {}, Home::Sync::kYes, kSegmentBytes); !made)
+    if (!home_.contains(name)) {
+      if (Result<void> made =
+              home_.write_file_atomically(name, {}, PostgresHome::Sync::kYes, kWalSegmentBytes);
+          !made)
         return made;
     }
     file_ = home_.open_file(name, O_WRONLY);
-    if (file_.fd() < 0) return system_error(home_.name_of(name) + " can't be opened");
+    if (file_.fd() < 0) return error_from_errno(home_.absolute_path(name) + " can't be opened");
     open_file_name_ = name;
     return {};
   }
@@ -189,19 +197,21 @@ class WalFiles {
   // history file comes last, because PostgreSQL switches timelines as soon as it sees that file.
   // The new WAL file begins with the parent timeline's WAL, unless PostgreSQL has already
   // replayed and removed the parent's file.
-  [[nodiscard]] Result<void> create_timeline_files(const sql::Piece& piece) {
-    const std::string name = file_of(piece.timeline, piece.offset);
-    if (!home_.has(name)) {
-      const std::string parent = file_of(piece.beginning->parent, piece.offset);
-      const std::size_t shared_bytes = home_.has(parent) ? piece.offset % kSegmentBytes : 0;
-      const std::string shared = read(parent, 0, shared_bytes);
+  [[nodiscard]] Result<void> create_timeline_files(const sql::WalPiece& piece) {
+    const std::string name = segment_path(piece.timeline, piece.offset);
+    if (!home_.contains(name)) {
+      const std::string parent = segment_path(piece.beginning->parent, piece.offset);
+      const std::size_t shared_bytes = home_.contains(parent) ? piece.offset % kWalSegmentBytes : 0;
+      const std::string shared = read_file_range(parent, 0, shared_bytes);
       if (shared.size() != shared_bytes)
-        return system_error(home_.name_of(parent) + " can't be read");
-      if (Result<void> made = home_.write(name, shared, Home::Sync::kYes, kSegmentBytes); !made)
+        return error_from_errno(home_.absolute_path(parent) + " can't be read");
+      if (Result<void> made =
+              home_.write_file_atomically(name, shared, PostgresHome::Sync::kYes, kWalSegmentBytes);
+          !made)
         return made;
     }
-    return home_.write(folder_ + history_name(piece.timeline), piece.beginning->history,
-                       Home::Sync::kYes);
+    return home_.write_file_atomically(folder_ + history_file_name(piece.timeline),
+                                       piece.beginning->history, PostgresHome::Sync::kYes);
   }
 
   const Directory& home_;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/wal_stream.hpp - receives the WAL of the primary, as a synchronous standby would.
 //
-//   server ── XLogData ──> WalFeed::add()        WalFeed ── standby status update ──> server
+//   server ── XLogData ──> WalFeed::propose_wal()        WalFeed ── standby status update ──> server
 //
 // See https://www.postgresql.org/docs/current/protocol-replication.html. A replication slot keeps the
 // WAL that the log does not have yet.
@@ -33,11 +33,11 @@ class WalStream {
   WalStream(std::unique_ptr<Connection> connection, std::shared_ptr<sql::WalFeed> feed)
       : connection_(std::move(connection)), feed_(std::move(feed)), thread_([this] {
           name_this_thread("seshat-wal");
-          if (start_replication()) receive();
-          feed_->break_off();
+          if (start_replication()) receive_wal();
+          feed_->mark_broken();
         }) {}
   ~WalStream() {
-    feed_->break_off();
+    feed_->mark_broken();
     connection_->socket().close();
     thread_.join();
   }
@@ -49,19 +49,19 @@ class WalStream {
   static constexpr int kMaxUnansweredPings = 15;
 
   [[nodiscard]] static std::string standby_status_message(sql::Lsn logged, bool wants_reply) {
-    pgwire::Body body;
+    pgwire::MessageBuilder body;
     // Report `logged` as the written, the flushed and the applied WAL position.
-    body.bytes("r").number(logged, 8).number(logged, 8).number(logged, 8);
-    return body.number(0, 8).number(wants_reply ? 1 : 0, 1).message('d');
+    body.add_bytes("r").add_integer(logged, 8).add_integer(logged, 8).add_integer(logged, 8);
+    return body.add_integer(0, 8).add_integer(wants_reply ? 1 : 0, 1).to_message('d');
   }
 
   [[nodiscard]] bool start_replication() {
-    position_ = feed_->first().offset;
+    next_lsn_ = feed_->first_piece().offset;
     // Errors are ignored, because the slot may already exist.
-    (void)connection_->run("CREATE_REPLICATION_SLOT seshat PHYSICAL RESERVE_WAL");
+    (void)connection_->execute("CREATE_REPLICATION_SLOT seshat PHYSICAL RESERVE_WAL");
     const Result<void> begun =
-        connection_->run("START_REPLICATION SLOT seshat PHYSICAL " + text_of(position_) +
-                         " TIMELINE " + std::to_string(feed_->first().timeline));
+        connection_->execute("START_REPLICATION SLOT seshat PHYSICAL " + format_lsn(next_lsn_) +
+                             " TIMELINE " + std::to_string(feed_->first_piece().timeline));
     if (!begun) return false;
     feed_->set_acknowledge_callback([this](sql::Lsn safe) {
       connection_->socket().write_or_close(
@@ -72,31 +72,32 @@ class WalStream {
 
   // Passes the WAL from PostgreSQL's replication stream to `feed_`, until the stream ends, fails or
   // times out.
-  void receive() {
-    PgMessageReader& messages = connection_->messages();
+  void receive_wal() {
+    PgMessageReader& messages = connection_->message_reader();
     for (int unanswered_pings = 0; !feed_->is_broken() && unanswered_pings < kMaxUnansweredPings;) {
-      if (!feed_->await_room(kPingInterval)) continue;
-      if (messages.unread().empty() && !connection_->socket().is_readable(kPingInterval)) {
+      if (!feed_->wait_for_capacity(kPingInterval)) continue;
+      if (messages.unread_bytes().empty() &&
+          !connection_->socket().wait_until_readable(kPingInterval)) {
         ++unanswered_pings;
         wants_reply_ = true;
         feed_->repeat_acknowledgement();
         continue;
       }
       unanswered_pings = 0;
-      if (!messages.next() || messages.type() == 'E' || messages.type() == 'c') return;
+      if (!messages.read_next() || messages.type() == 'E' || messages.type() == 'c') return;
       pgwire::Reader in(messages.body());
-      if (messages.type() != 'd' || in.bytes(1) != "w") continue;
-      if (in.number(8) != position_) return;
-      in.bytes(16);  // skips the end position of the server's WAL, and its timestamp
-      position_ += in.rest().size();
-      if (!in.rest().empty()) feed_->add(in.rest());
+      if (messages.type() != 'd' || in.read_bytes(1) != "w") continue;
+      if (in.read_integer(8) != next_lsn_) return;
+      in.read_bytes(16);  // skips the end position of the server's WAL, and its timestamp
+      next_lsn_ += in.unread_bytes().size();
+      if (!in.unread_bytes().empty()) feed_->propose_wal(in.unread_bytes());
     }
   }
 
   const std::unique_ptr<Connection> connection_;
   const std::shared_ptr<sql::WalFeed> feed_;
   // The WAL position of the next byte expected from PostgreSQL.
-  sql::Lsn position_ = 0;
+  sql::Lsn next_lsn_ = 0;
   // Whether the next status update asks PostgreSQL for a reply, as a ping.
   std::atomic<bool> wants_reply_{false};
   std::thread thread_;

@@ -44,33 +44,33 @@
 namespace seshat::sql_server {
 
 // Executes the subcommands of SESHAT.SQL.
-class Commands {
+class AdminCommands {
  public:
   struct Environment {
-    const postgres::Home& home;
+    const postgres::PostgresHome& home;
     const SharedStatus& status;
     const Clock& clock;
     std::function<void()> request_clone;
   };
 
-  explicit Commands(Environment environment) : environment_(std::move(environment)) {}
+  explicit AdminCommands(Environment environment) : environment_(std::move(environment)) {}
 
   // Executes SESHAT.SQL with the arguments `words`, and returns the reply in RESP3.
   [[nodiscard]] std::string run(const std::vector<std::string>& words) {
     std::string out;
     resp::Writer reply(out, resp::Protocol::kResp3);
     const std::string action = to_lower(words.at(0));
-    const SharedStatus::Snapshot now = environment_.status.now();
+    const SharedStatus::Snapshot now = environment_.status.current();
     if (action == "status" && words.size() == 1) {
-      write_status(*now, reply);
-    } else if (action == "users" && words.size() == 1 && now->admits_clients()) {
-      write_users(reply);
+      write_status_reply(*now, reply);
+    } else if (action == "users" && words.size() == 1 && now->is_accepting_clients()) {
+      write_users_reply(reply);
     } else if (const Result<std::string> text =
-                   run_action(action, std::span(words).subspan(1), *now);
+                   run_subcommand(action, std::span(words).subspan(1), *now);
                text) {
       reply.bulk(*text);
     } else {
-      reply.error((now->admits_clients() ? "ERR " : "TRYAGAIN ") + text.error().text);
+      reply.error((now->is_accepting_clients() ? "ERR " : "TRYAGAIN ") + text.error().text);
     }
     return out;
   }
@@ -78,7 +78,7 @@ class Commands {
   // Ends backups that no client has used for kBackupIdleTimeoutMs. An open backup retains WAL, and may keep the
   // delivery of at_commit commands paused.
   void drop_idle_backups() {
-    const std::lock_guard lock(mutex_);
+    const std::lock_guard lock(backups_mutex_);
     std::erase_if(backups_, [this](const auto& each) {
       return each.second.backup.use_count() == 1 &&
              environment_.clock.now_ms() > each.second.last_used_ms + kBackupIdleTimeoutMs;
@@ -91,60 +91,62 @@ class Commands {
   using Connection = postgres::Connection;
   using Words = std::span<const std::string>;
   // A running SQL backup, and when a client last used it.
-  struct Backup {
+  struct RunningBackup {
     std::shared_ptr<postgres::BaseBackup> backup;
     std::uint64_t last_used_ms = 0;
   };
 
   // Executes the SESHAT.SQL subcommand `action` with the arguments `words`.
-  [[nodiscard]] Result<std::string> run_action(const std::string& action, Words words,
-                                               const Status& now) {
-    if (!now.admits_clients()) return Error{now.why_not_serving()};
+  [[nodiscard]] Result<std::string> run_subcommand(const std::string& action, Words words,
+                                                   const Status& now) {
+    if (!now.is_accepting_clients()) return Error{now.why_not_serving()};
     if (action == "extension" && (words.size() == 2 || words.size() == 3))
       return change_extension(words, now);
     if (action == "log" && words.size() <= 1)
       return dump_wal_records(words.empty() ? "20" : words[0], now);
-    if (action == "clone" && words.empty()) return clone(now);
+    if (action == "clone" && words.empty()) return request_clone(now);
     if (action == "backup" && words.size() == 1 && to_lower(words[0]) == "begin")
       return begin_backup(now);
     if (action == "backup" && words.size() == 2)
       return continue_backup(to_lower(words[0]), words[1]);
-    return change_user(action, words);
+    return run_user_subcommand(action, words);
   }
   [[nodiscard]] std::uint32_t postgres_major_version() const {
-    return environment_.status.now()->view.log.database.major;
+    return environment_.status.current()->view.log.database.major;
   }
-  [[nodiscard]] Result<std::unique_ptr<Connection>> open(const std::string& database) const {
+  [[nodiscard]] Result<std::unique_ptr<Connection>> connect_to_primary(
+      const std::string& database) const {
     if (database == postgres::kKeysDatabase) return Error{"keys is not an SQL database"};
     return Connection::open(
         environment_.home,
         {postgres::Port::kPrimary, database, false, {}, postgres_major_version()});
   }
 
-  static void write_status(const Status& now, resp::Writer& reply);
-  void write_users(resp::Writer& reply) const;
-  [[nodiscard]] Result<std::string> change_user(const std::string& action, Words words) const;
+  static void write_status_reply(const Status& now, resp::Writer& reply);
+  void write_users_reply(resp::Writer& reply) const;
+  [[nodiscard]] Result<std::string> run_user_subcommand(const std::string& action,
+                                                        Words words) const;
   // Installs, updates or drops a PostgreSQL extension.
   [[nodiscard]] Result<std::string> change_extension(Words words, const Status& now) const;
   [[nodiscard]] Result<std::string> dump_wal_records(const std::string& count,
                                                      const Status& now) const;
   // Asks this node to copy the database from the primary again. Fails on the leader.
-  [[nodiscard]] Result<std::string> clone(const Status& now) const;
+  [[nodiscard]] Result<std::string> request_clone(const Status& now) const;
   [[nodiscard]] Result<std::string> begin_backup(const Status& now);
   // Executes one step (READ, PAUSE or RESUME) of the backup `id`. READ returns the backup's next
   // bytes.
   [[nodiscard]] Result<std::string> continue_backup(const std::string& step, const std::string& id);
 
   const Environment environment_;
-  std::mutex mutex_;
-  std::map<std::string, Backup> backups_;  // running backups, by id
+  std::mutex backups_mutex_;
+  std::map<std::string, RunningBackup> backups_;  // running backups, by id
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline void Commands::write_status(const Status& now, resp::Writer& reply) {
+inline void AdminCommands::write_status_reply(const Status& now, resp::Writer& reply) {
   std::vector<NodeId> members = now.view.members;
   std::ranges::sort(members);
   reply.array(members.size());
@@ -161,14 +163,14 @@ inline void Commands::write_status(const Status& now, resp::Writer& reply) {
     reply.field("problem", has_report ? report.problem
                                       : "it is down or cut off, or it lacks sql.enabled = true");
     if (!has_position) continue;
-    reply.field("timeline", now.view.log.current().number);
-    reply.field("wal", postgres::text_of(report.position));
+    reply.field("timeline", now.view.log.current_timeline().number);
+    reply.field("wal", postgres::format_lsn(report.position));
     reply.field("lag-bytes", report.lag_bytes);
   }
 }
 
-inline void Commands::write_users(resp::Writer& reply) const {
-  const auto primary = open("postgres");
+inline void AdminCommands::write_users_reply(resp::Writer& reply) const {
+  const auto primary = connect_to_primary("postgres");
   const auto rows =
       primary ? Users(**primary, {}, postgres_major_version()).list() : primary.error();
   if (!rows) return reply.error("ERR " + rows.error().text);
@@ -179,31 +181,32 @@ inline void Commands::write_users(resp::Writer& reply) const {
     reply.field("kind", row.at(1));
     reply.field("keys", row.at(2) == "t" ? "yes" : "no");
     reply.field("locked", row.at(3) == "t" && row.at(1) != "group" ? "yes" : "no");
-    reply.field("connections", postgres::number_of(row.at(4)));
+    reply.field("connections", postgres::parse_uint_or_zero(row.at(4)));
     reply.field("databases", row.at(6));
     reply.field("groups", row.at(5));
   }
 }
 
-inline Result<std::string> Commands::change_user(const std::string& action, Words words) const {
-  const auto primary = open("postgres");
+inline Result<std::string> AdminCommands::run_user_subcommand(const std::string& action,
+                                                              Words words) const {
+  const auto primary = connect_to_primary("postgres");
   if (!primary) return primary.error();
   Users users(
-      **primary, [this](const std::string& database) { return open(database); },
+      **primary, [this](const std::string& database) { return connect_to_primary(database); },
       postgres_major_version());
   const std::string how = words.size() == 2 ? to_lower(words[1]) : "";
-  if (action == "user" && words.size() == 2) return users.upsert_owner(words[0], words[1]);
+  if (action == "user" && words.size() == 2) return users.upsert_database_owner(words[0], words[1]);
   if (action == "reader" && words.size() == 3)
     return users.upsert_reader(words[0], words[1], words[2]);
   if (action == "operator" && words.size() == 2) return users.upsert_operator(words[0], words[1]);
   if (action == "keys" && (how == "on" || how == "off"))
-    return users.allow_keys(words[0], how == "on");
+    return users.set_key_access(words[0], how == "on");
   if (action == "group" && words.size() == 1) return users.add_group(words[0]);
   if (const std::string is = words.size() == 3 ? to_lower(words[2]) : "";
       action == "member" && (is == "on" || is == "off"))
     return users.set_membership(words[0], words[1], is == "on");
   if ((action == "lock" || action == "unlock") && words.size() == 1)
-    return users.lock(words[0], action == "lock");
+    return users.set_locked(words[0], action == "lock");
   if (action == "remove" && (words.size() == 1 || how == "force"))
     return users.remove(words[0], how == "force");
   return Error{
@@ -217,7 +220,7 @@ inline Result<std::string> Commands::change_user(const std::string& action, Word
 
 // Installs, updates or drops an extension. To install or update it, every node must have its files;
 // otherwise the extension would stop working after a failover.
-inline Result<std::string> Commands::change_extension(Words words, const Status& now) const {
+inline Result<std::string> AdminCommands::change_extension(Words words, const Status& now) const {
   const std::string& name = words[0];
   const std::string& database = words[1];
   const std::string how = words.size() == 3 ? to_lower(words[2]) : "";
@@ -233,7 +236,7 @@ inline Result<std::string> Commands::change_extension(Words words, const Status&
       return refusal(" lacks the files of the extension ", ": install its package on every node");
     }
   }
-  const auto primary = open(database);
+  const auto primary = connect_to_primary(database);
   if (!primary) return primary.error();
   if (how == "drop") {
     const Result<void> dropped = postgres::drop_extension(**primary, name);
@@ -249,49 +252,52 @@ inline Result<std::string> Commands::change_extension(Words words, const Status&
 // failure of pg_waldump is ignored if it has printed records, because the last record may be
 // incomplete. The WAL files are named explicitly; otherwise pg_waldump first opens an arbitrary
 // file, and fails if that file is empty.
-inline Result<std::string> Commands::dump_wal_records(const std::string& count,
-                                                      const Status& now) const {
+inline Result<std::string> AdminCommands::dump_wal_records(const std::string& count,
+                                                           const Status& now) const {
   constexpr sql::Lsn kLookBackBytes = 1 << 20;
   const auto wanted = parse_number<std::size_t>(count);
   if (!wanted || *wanted == 0 || *wanted > 10'000)
     return Error{"the count must be from 1 to 10000"};
-  if (now.own_report().database == 0 || now.bin.empty())
+  if (now.own_report().database == 0 || now.postgres_bin_dir.empty())
     return Error{"this node has no copy of the database: ask another one"};
-  const sql::WalLog& log = now.view.log;
+  const sql::WalMetadata& log = now.view.log;
   const postgres::WalFiles files(environment_.home);
   // Start reading at the beginning of a WAL file, because the end of a file may hold no records
   // after a segment switch.
   const auto file_before = [&](sql::Lsn distance) {
     const sql::Lsn position = log.end - std::min(log.end, distance);
-    return std::max(log.current().begins_at, position - position % sql::kSegmentBytes);
+    return std::max(log.current_timeline().begins_at, position - position % sql::kWalSegmentBytes);
   };
   const sql::Lsn first = file_before(
-      files.covers(log.current().number, file_before(kLookBackBytes), log.end) ? kLookBackBytes
-                                                                               : 1);
+      files.has_all_segments(log.current_timeline().number, file_before(kLookBackBytes), log.end)
+          ? kLookBackBytes
+          : 1);
   std::deque<std::string> lines;
   const auto keep = [&](std::string_view line) {
     if (line.starts_with("rmgr:")) lines.emplace_back(line);
     if (lines.size() > *wanted) lines.pop_front();
   };
-  const Result<void> done = postgres::run(
+  const Result<void> done = postgres::run_program(
       environment_.home,
-      {{now.bin + "/pg_waldump", "--path=" + environment_.home.child_path("data/pg_wal"),
-        "--timeline=" + std::to_string(log.current().number), "--start=" + postgres::text_of(first),
-        "--end=" + postgres::text_of(log.end), postgres::segment_name(log.current().number, first),
-        postgres::segment_name(log.current().number, log.end - 1)},
+      {{now.postgres_bin_dir + "/pg_waldump",
+        "--path=" + environment_.home.subprocess_path("data/pg_wal"),
+        "--timeline=" + std::to_string(log.current_timeline().number),
+        "--start=" + postgres::format_lsn(first), "--end=" + postgres::format_lsn(log.end),
+        postgres::segment_file_name(log.current_timeline().number, first),
+        postgres::segment_file_name(log.current_timeline().number, log.end - 1)},
        {},
        -1,
        keep},
       false);
   if (!done && lines.empty()) return done.error();
   std::string text = "the SQL group has committed " + std::to_string(log.next) +
-                     " pieces of WAL, up to " + postgres::text_of(log.end) + " of timeline " +
-                     std::to_string(log.current().number);
+                     " pieces of WAL, up to " + postgres::format_lsn(log.end) + " of timeline " +
+                     std::to_string(log.current_timeline().number);
   for (const std::string& line : lines) text.append("\n").append(line);
   return text;
 }
 
-inline Result<std::string> Commands::clone(const Status& now) const {
+inline Result<std::string> AdminCommands::request_clone(const Status& now) const {
   if (now.view.leader == now.view.self) {
     return Error{
         "this node has the primary: name another node with --addr, or use seshat transfer-leader "
@@ -303,26 +309,26 @@ inline Result<std::string> Commands::clone(const Status& now) const {
       "again");
 }
 
-inline Result<std::string> Commands::begin_backup(const Status& now) {
+inline Result<std::string> AdminCommands::begin_backup(const Status& now) {
   // The limit for concurrent SQL backups on this node.
   constexpr std::size_t kMaxBackups = 4;
-  if (now.bin.empty()) return Error{now.own_report().problem};
+  if (now.postgres_bin_dir.empty()) return Error{now.own_report().problem};
   {
-    const std::lock_guard lock(mutex_);
+    const std::lock_guard lock(backups_mutex_);
     if (backups_.size() >= kMaxBackups) return Error{"too many backups are under way on this node"};
   }
   const std::string id = random_hex(16);
-  auto backup =
-      postgres::BaseBackup::begin(environment_.home, now.bin, id, now.view.history_name());
+  auto backup = postgres::BaseBackup::begin(environment_.home, now.postgres_bin_dir, id,
+                                            now.view.history_name());
   if (!backup) return backup.error();
-  const std::lock_guard lock(mutex_);
+  const std::lock_guard lock(backups_mutex_);
   backups_[id] = {*std::move(backup), environment_.clock.now_ms()};
   return id;
 }
 
-inline Result<std::string> Commands::continue_backup(const std::string& step,
-                                                     const std::string& id) {
-  std::unique_lock lock(mutex_);
+inline Result<std::string> AdminCommands::continue_backup(const std::string& step,
+                                                          const std::string& id) {
+  std::unique_lock lock(backups_mutex_);
   const auto found = backups_.find(id);
   if (found == backups_.end() || found->second.backup.use_count() != 1)
     return Error{"this backup has ended, or is in use"};
@@ -330,9 +336,9 @@ inline Result<std::string> Commands::continue_backup(const std::string& step,
   lock.unlock();
   Result<std::string> bytes = std::string();
   Result<void> done = Error{"a step of a backup is BEGIN, READ, PAUSE or RESUME"};
-  if (step == "pause") done = backup->pause(environment_.home);
-  if (step == "resume") done = backup->resume();
-  if (step == "read") bytes = backup->read();
+  if (step == "pause") done = backup->pause_outbox(environment_.home);
+  if (step == "resume") done = backup->resume_outbox();
+  if (step == "read") bytes = backup->read_next_chunk();
   if (step != "read" && !done) bytes = done.error();
   lock.lock();
   backups_[id].last_used_ms = environment_.clock.now_ms();

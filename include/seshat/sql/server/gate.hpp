@@ -27,29 +27,31 @@ namespace seshat::sql_server {
 // Holds back the replies of the PostgreSQL primary until they are safe to send to clients.
 class ReplyGate {
  public:
-  ReplyGate(sql::Group& group, const postgres::Home& home, postgres::EarlyCommits& early_commits)
-      : group_(group), home_(home), early_commits_(early_commits) {}
+  ReplyGate(sql::Group& group, const postgres::PostgresHome& home,
+            postgres::EarlyCommitCounter& early_commits)
+      : group_(group), home_(home), early_commit_counter_(early_commits) {}
 
   // Waits until a reply of the primary is safe to send. Call it after reading the reply. Returns
   // false if the reply must never be sent.
-  [[nodiscard]] bool may_reply(sql::Term term, const std::atomic<bool>& is_ended) {
-    return !is_ended && await_early_commits_logged() && still_leads(term, is_ended);
+  [[nodiscard]] bool await_safe_to_reply(sql::Term term, const std::atomic<bool>& is_ended) {
+    return !is_ended && await_early_commits_in_log() && confirm_leadership(term, is_ended);
   }
 
-  // Returns true if a reply is safe to send without waiting. Otherwise, call may_reply().
-  [[nodiscard]] bool may_reply_now(sql::Term term) {
-    const std::optional<std::uint64_t> count = early_commits_.count();
-    return count && *count <= logged_early_commits_ && group_.has_lease(term);
+  // Returns true if a reply is safe to send without waiting. Otherwise, call await_safe_to_reply().
+  [[nodiscard]] bool is_safe_to_reply(sql::Term term) {
+    const std::optional<std::uint64_t> count = early_commit_counter_.count();
+    return count && *count <= early_commits_in_log_ && group_.has_lease(term);
   }
 
   // Returns whether this node still leads in `term`; without a lease, it asks a majority. Seshat's
-  // own connections use this check instead of may_reply() to avoid a deadlock: may_reply() can wait
+  // own connections use this check instead of await_safe_to_reply() to avoid a deadlock: await_safe_to_reply() can wait
   // for a commit, which can wait for a node that clones the database over such a connection.
-  [[nodiscard]] bool still_leads(sql::Term term, const std::atomic<bool>& is_ended) {
+  [[nodiscard]] bool confirm_leadership(sql::Term term, const std::atomic<bool>& is_ended) {
     if (group_.has_lease(term)) return true;
     const auto promise = std::make_shared<std::promise<bool>>();
     std::future<bool> leads = promise->get_future();
-    group_.confirm(term, [promise](bool is_confirmed) { promise->set_value(is_confirmed); });
+    group_.confirm_leadership(term,
+                              [promise](bool is_confirmed) { promise->set_value(is_confirmed); });
     while (!is_ended &&
            leads.wait_for(std::chrono::milliseconds(100)) != std::future_status::ready) {
     }
@@ -59,25 +61,25 @@ class ReplyGate {
  private:
   // Waits until the Raft log has every commit that PostgreSQL has made visible without waiting for
   // replication. Returns false on failure.
-  [[nodiscard]] bool await_early_commits_logged() {
-    const std::optional<std::uint64_t> count = early_commits_.count();
-    if (!count || *count <= logged_early_commits_) return count.has_value();
-    const std::lock_guard lock(mutex_);
-    if (*count <= logged_early_commits_) return true;
+  [[nodiscard]] bool await_early_commits_in_log() {
+    const std::optional<std::uint64_t> count = early_commit_counter_.count();
+    if (!count || *count <= early_commits_in_log_) return count.has_value();
+    const std::lock_guard lock(wal_wait_mutex_);
+    if (*count <= early_commits_in_log_) return true;
     const auto connection = postgres::Connection::open(home_, {});
     if (!connection || !(*connection)->await_wal_in_raft_log()) return false;
-    logged_early_commits_ = *count;
+    early_commits_in_log_ = *count;
     return true;
   }
 
   sql::Group& group_;
-  const postgres::Home& home_;
+  const postgres::PostgresHome& home_;
   // Counts the commits that PostgreSQL has made visible without waiting for replication.
-  postgres::EarlyCommits& early_commits_;
-  std::mutex mutex_;
+  postgres::EarlyCommitCounter& early_commit_counter_;
+  std::mutex wal_wait_mutex_;
   // How many early commits are known to be in the Raft log. An early commit is one that PostgreSQL
   // has made visible without waiting for replication.
-  std::atomic<std::uint64_t> logged_early_commits_{0};
+  std::atomic<std::uint64_t> early_commits_in_log_{0};
 };
 
 }  // namespace seshat::sql_server

@@ -3,7 +3,7 @@
 //
 //   psql -d keys          HGETALL cart:7;                        any command about keys; SELECT 3
 //   seshat.call()         READ 0 x474554 x6b                     the database, and the words in hex
-//   seshat.at_commit()    AT_COMMIT 16384 731 4711 t 0 x44454c   first the fields of Outbox::Call
+//   seshat.at_commit()    AT_COMMIT 16384 731 4711 t 0 x44454c   first the fields of Outbox::AtCommitCall
 //
 // A reply is one column, with a row for each value. A value that is no UTF-8 is shown as \x and its
 // bytes in hex. For AT_COMMIT, the row is the shard of the command.
@@ -39,9 +39,9 @@
 namespace seshat::sql_server {
 
 // Returns whether PostgreSQL accepts `bytes` as text: valid UTF-8 without a zero byte.
-[[nodiscard]] inline bool is_text(std::string_view bytes) {
+[[nodiscard]] inline bool is_valid_postgres_text(std::string_view bytes) {
   while (!bytes.empty()) {
-    const std::size_t length = log_detail::utf8_length(bytes);
+    const std::size_t length = log_detail::utf8_sequence_length(bytes);
     if (length == 0 || bytes.front() == '\0') return false;
     bytes.remove_prefix(length);
   }
@@ -56,45 +56,50 @@ namespace seshat::sql_server {
 }
 
 // Answers Redis commands that arrive as queries in the PostgreSQL protocol.
-class KeyQueries {
+class RedisQueryHandler {
  public:
-  using RegisterCall = std::function<Result<void>(const postgres::Outbox::Call&)>;
+  using RegisterAtCommit = std::function<Result<void>(const postgres::Outbox::AtCommitCall&)>;
 
   struct Environment {
-    sql::Keys& keys;
+    sql::RedisBridge& keys;
     std::size_t max_query_bytes;
     const std::atomic<bool>& is_ended;
     // Registers an at_commit call. It is set if the client is an SQL function of
     // sql/postgres/schema.hpp, and null for a user who is connected to the database `keys`.
-    RegisterCall register_call;
+    RegisterAtCommit register_at_commit;
     std::function<bool()> may_use_keys = {};  // returns whether the user may still use Redis keys
   };
 
-  explicit KeyQueries(Environment environment) : environment_(std::move(environment)) {}
+  explicit RedisQueryHandler(Environment environment) : environment_(std::move(environment)) {}
 
   // Returns the messages with which a PostgreSQL server accepts a client without a password.
-  [[nodiscard]] static std::string greeting() {
-    return pgwire::Body().number(0, 4).message('R') +
-           pgwire::Body().text("client_encoding").text("UTF8").message('S') + ready_for_query();
+  [[nodiscard]] static std::string login_accepted_messages() {
+    return pgwire::MessageBuilder().add_integer(0, 4).to_message('R') +
+           pgwire::MessageBuilder()
+               .add_cstring("client_encoding")
+               .add_cstring("UTF8")
+               .to_message('S') +
+           ready_for_query_message();
   }
 
   // Answers queries until the client disconnects. `received` has the bytes already read from it.
-  void serve(postgres::Pipe& client, std::string received) {
+  void serve_client(postgres::Pipe& client, std::string received) {
     postgres::PgMessageReader messages(client, environment_.max_query_bytes, std::move(received));
-    while (messages.next() && messages.type() != 'X') {
+    while (messages.read_next() && messages.type() != 'X') {
       if (environment_.may_use_keys && !environment_.may_use_keys()) {
-        return (void)client.write(
-            pgwire::error("FATAL", "57P01",
-                          "the primary or the rights of this user have changed: connect again"));
+        return (void)client.write(pgwire::encode_error_or_notice(
+            "FATAL", "57P01",
+            "the primary or the rights of this user have changed: connect again"));
       }
       std::string reply;
       if (messages.type() == 'Q')
-        reply = answer(pgwire::Reader(messages.body()).text()) + ready_for_query();
+        reply = answer_query(pgwire::Reader(messages.body()).read_cstring()) +
+                ready_for_query_message();
       if (messages.type() == 'S') {
-        reply = pgwire::error("ERROR", "0A000",
-                              "the database keys takes only simple queries; in "
-                              "other databases, use seshat.call()") +
-                ready_for_query();
+        reply = pgwire::encode_error_or_notice("ERROR", "0A000",
+                                               "the database keys takes only simple queries; in "
+                                               "other databases, use seshat.call()") +
+                ready_for_query_message();
       }
       if (!client.write(reply)) return;
     }
@@ -102,27 +107,29 @@ class KeyQueries {
 
  private:
   // Returns PostgreSQL's ReadyForQuery message, with the transaction status "idle".
-  [[nodiscard]] static std::string ready_for_query() {
-    return pgwire::Body().bytes("I").message('Z');
+  [[nodiscard]] static std::string ready_for_query_message() {
+    return pgwire::MessageBuilder().add_bytes("I").to_message('Z');
   }
-  [[nodiscard]] static std::string command_complete(std::string_view tag) {
-    return pgwire::Body().text(tag).message('C');
+  [[nodiscard]] static std::string command_complete_message(std::string_view tag) {
+    return pgwire::MessageBuilder().add_cstring(tag).to_message('C');
   }
   [[nodiscard]] static std::string error_response(std::string_view error) {
     const std::string_view code = error.substr(0, error.find(' '));
     const bool is_transient = code == "CLUSTERDOWN" || code == "NOQUORUM" || code == "LOADING";
     if (code == "ERR") error.remove_prefix(std::min(error.size(), code.size() + 1));
-    return pgwire::error("ERROR",
-                         is_transient          ? "57P03"
-                         : code == "WRONGTYPE" ? "42809"
-                                               : "22023",
-                         is_text(error) ? std::string(error) : as_bytea(error));
+    return pgwire::encode_error_or_notice(
+        "ERROR",
+        is_transient          ? "57P03"
+        : code == "WRONGTYPE" ? "42809"
+                              : "22023",
+        is_valid_postgres_text(error) ? std::string(error) : as_bytea(error));
   }
 
   // Executes a query from one of Seshat's SQL functions or from a user, and returns the encoded
   // reply.
-  [[nodiscard]] std::string answer(std::string_view query) {
-    return environment_.register_call ? answer_function_query(query) : answer_user_query(query);
+  [[nodiscard]] std::string answer_query(std::string_view query) {
+    return environment_.register_at_commit ? answer_function_query(query)
+                                           : answer_user_query(query);
   }
 
   // Answers a READ or AT_COMMIT query from one of Seshat's SQL functions. Any other query is
@@ -132,20 +139,21 @@ class KeyQueries {
     const bool is_read = !words.empty() && words[0] == "READ";
     const std::size_t head = is_read ? 2 : 6;
     if (words.size() < head || (!is_read && words[0] != "AT_COMMIT"))
-      return command_complete("SET");
-    sql::KeyCommand command{parse_number<std::uint32_t>(words[head - 1]).value_or(~0U),
-                            postgres::decode_hex_words(std::span(words).subspan(head))};
-    if (is_read) return run(std::move(command), false);
-    const Result<raft::GroupId> shard = environment_.keys.check(command);
+      return command_complete_message("SET");
+    sql::RedisCommand command{parse_number<std::uint32_t>(words[head - 1]).value_or(~0U),
+                              postgres::decode_hex_words(std::span(words).subspan(head))};
+    if (is_read) return run_redis_command(std::move(command), false);
+    const Result<raft::GroupId> shard = environment_.keys.validate_outbox_command(command);
     if (!shard) return error_response(shard.error().text);
     if (environment_.keys.lacks_lua_for(command))
       return error_response("scripts need Lua on every node");
-    using postgres::number_of;
-    const Result<void> announced = environment_.register_call(
-        {number_of(words[1]), number_of(words[2]), number_of(words[3]), words[4] == "t"});
+    using postgres::parse_uint_or_zero;
+    const Result<void> announced =
+        environment_.register_at_commit({parse_uint_or_zero(words[1]), parse_uint_or_zero(words[2]),
+                                         parse_uint_or_zero(words[3]), words[4] == "t"});
     if (!announced) {
-      return pgwire::error("ERROR", "57P03",
-                           "at_commit has done nothing: " + announced.error().text);
+      return pgwire::encode_error_or_notice(
+          "ERROR", "57P03", "at_commit has done nothing: " + announced.error().text);
     }
     return result_set_of({.kind = resp::Kind::kBulkString, .text = std::to_string(shard->value)});
   }
@@ -159,24 +167,25 @@ class KeyQueries {
     resp::RequestParser parser;
     const resp::Status status = parser.parse(line);
     if (status == resp::Status::kError) return error_response(parser.error());
-    if (status != resp::Status::kComplete) return pgwire::Body().message('I');
+    if (status != resp::Status::kComplete) return pgwire::MessageBuilder().to_message('I');
     const auto args = parser.args();
     if (args.size() != 2 || !equals_ignoring_case(args[0], "select")) {
-      return run({database_, {args.begin(), args.end()}}, true);
+      return run_redis_command({selected_database_, {args.begin(), args.end()}}, true);
     }
     const auto database = parse_number<std::uint32_t>(args[1]);
     if (!database) return error_response("SELECT takes the number of a database; this is not SQL");
-    database_ = *database;
-    return command_complete("OK");
+    selected_database_ = *database;
+    return command_complete_message("OK");
   }
 
   // Runs a Redis command, waits for its reply, and returns the reply as PostgreSQL protocol
   // messages.
-  [[nodiscard]] std::string run(sql::KeyCommand command, bool may_write) {
+  [[nodiscard]] std::string run_redis_command(sql::RedisCommand command, bool may_write) {
     const auto promise = std::make_shared<std::promise<std::string>>();
     std::future<std::string> future = promise->get_future();
-    environment_.keys.run(std::move(command), may_write,
-                          [promise](std::string reply) { promise->set_value(std::move(reply)); });
+    environment_.keys.run_command(std::move(command), may_write, [promise](std::string reply) {
+      promise->set_value(std::move(reply));
+    });
     while (future.wait_for(std::chrono::milliseconds(100)) != std::future_status::ready) {
       if (environment_.is_ended) return error_response("CLUSTERDOWN this connection has ended");
     }
@@ -189,17 +198,17 @@ class KeyQueries {
 
   // Encodes a Redis reply as a PostgreSQL result set with one text column, "value".
   [[nodiscard]] std::string result_set_of(const resp::Value& reply) const {
-    constexpr std::uint32_t kTextType = 25;
-    pgwire::Body column;
-    column.number(1, 2)
-        .text("value")
-        .number(0, 6)
-        .number(kTextType, 4)
-        .number(~0ULL, 6)
-        .number(0, 2);
-    std::string out = column.message('T');
+    constexpr std::uint32_t kTextTypeOid = 25;
+    pgwire::MessageBuilder column;
+    column.add_integer(1, 2)
+        .add_cstring("value")
+        .add_integer(0, 6)
+        .add_integer(kTextTypeOid, 4)
+        .add_integer(~0ULL, 6)
+        .add_integer(0, 2);
+    std::string out = column.to_message('T');
     const std::size_t rows = append_rows(reply, out);
-    return out + command_complete("SELECT " + std::to_string(rows));
+    return out + command_complete_message("SELECT " + std::to_string(rows));
   }
   // Appends a DataRow message to `out` for each scalar in `value`. Returns the number of rows.
   std::size_t append_rows(const resp::Value& value, std::string& out) const {
@@ -210,20 +219,20 @@ class KeyQueries {
     }
     std::string text =
         value.kind == resp::Kind::kInteger ? std::to_string(value.integer) : value.text;
-    if (!is_text(text)) text = as_bytea(text);
+    if (!is_valid_postgres_text(text)) text = as_bytea(text);
     // If the caller is one of Seshat's SQL functions, send a bytea. The function converts the bytea
     // to the encoding of its database.
-    if (environment_.register_call) text = as_bytea(text);
+    if (environment_.register_at_commit) text = as_bytea(text);
     const bool is_null = value.kind == resp::Kind::kNull || value.kind == resp::Kind::kNullArray;
-    pgwire::Body row;
-    is_null ? row.number(1, 2).number(~0ULL, 4)
-            : row.number(1, 2).number(text.size(), 4).bytes(text);
-    out += row.message('D');
+    pgwire::MessageBuilder row;
+    is_null ? row.add_integer(1, 2).add_integer(~0ULL, 4)
+            : row.add_integer(1, 2).add_integer(text.size(), 4).add_bytes(text);
+    out += row.to_message('D');
     return 1;
   }
 
   const Environment environment_;
-  std::uint32_t database_ = 0;
+  std::uint32_t selected_database_ = 0;
 };
 
 }  // namespace seshat::sql_server

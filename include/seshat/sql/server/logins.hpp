@@ -32,40 +32,40 @@
 namespace seshat::sql_server {
 
 // Decides which SQL clients may stay connected after PostgreSQL has checked their password.
-class Logins {
+class LoginAuthorizer {
  public:
   // What the PostgreSQL role of a session is allowed to do.
-  struct Rights {
-    std::uint64_t database = 0;  // oid of the session's database
+  struct SessionRights {
+    std::uint64_t database_oid = 0;  // oid of the session's database
     bool may_connect = false;
     bool may_use_keys = false;
     // Whether the role may stay connected: neither the role nor its creator is locked out.
-    bool is_admitted = false;
-    bool is_managed = false;  // the role was created by `seshat sql`
+    bool may_stay_connected = false;
+    bool is_managed_role = false;  // the role was created by `seshat sql`
     // For an operator in a user's database: the role that the session must switch to, which has
     // only the rights of the database's owner. Empty for all other sessions.
     std::string stand_in_role = {};
-    std::string owner = {};  // owner of the session's database
+    std::string database_owner = {};  // owner of the session's database
   };
 
-  Logins(const postgres::Home& home, std::uint64_t max_connections)
+  LoginAuthorizer(const postgres::PostgresHome& home, std::uint64_t max_connections)
       : home_(home), max_connections_(max_connections) {}
 
   // Returns whether any SQL user has a password. A user who has deleted its own password still
   // counts as having one.
-  [[nodiscard]] Result<bool> has_passwords(sql::Term term) {
+  [[nodiscard]] Result<bool> any_user_has_password(sql::Term term) {
     if (term_with_passwords_ == term.value) return true;
     Result<bool> has = any_row_exists(
         "pg_authid WHERE rolpassword IS NOT NULL OR rolname <> 'seshat_local' AND oid IN " +
-        std::string(postgres::kManagedRoles));
+        std::string(postgres::kManagedRolesQuery));
     if (has && *has) term_with_passwords_ = term.value;
     return has;
   }
   [[nodiscard]] Result<bool> has_database(const std::string& name) {
-    return any_row_exists("pg_database WHERE datname = " + postgres::in_quotes(name));
+    return any_row_exists("pg_database WHERE datname = " + postgres::quote_sql(name));
   }
   // Returns the rights of the session whose backend process is `pid`.
-  [[nodiscard]] Result<Rights> rights_of(std::uint64_t pid) {
+  [[nodiscard]] Result<SessionRights> rights_of(std::uint64_t pid) {
     const auto row = query_row(
         R"sql(
       SELECT datid, datname = 'postgres' OR pg_get_userbyid(usesysid) = 'seshat_local' AND datdba = 10
@@ -74,27 +74,29 @@ class Logins {
                    WHERE privilege_type = 'CONNECT' AND pg_has_role(usesysid, nullif(grantee, 0), 'USAGE')),
         pg_has_role(usesysid, 'seshat_keys', 'USAGE'), )sql" +
         postgres::may_stay_connected_sql() + ", usesysid IN " +
-        std::string(postgres::kManagedRoles) +
+        std::string(postgres::kManagedRolesQuery) +
         R"sql(,
         CASE WHEN datdba <> 10 AND pg_has_role(usesysid, to_regrole('seshat_operator'), 'MEMBER')
           THEN concat_ws('_', 'seshat', usesysid, datdba) END, pg_get_userbyid(datdba)
         FROM pg_database, pg_stat_get_activity()sql" +
         std::to_string(pid) + ") WHERE oid = datid");
     if (!row) return row.error();
-    return Rights{postgres::number_of(row->at(0)),
-                  row->at(1) == "t",
-                  row->at(2) == "t",
-                  row->at(3) == "t",
-                  row->at(4) == "t",
-                  row->at(5),
-                  row->at(6)};
+    return SessionRights{postgres::parse_uint_or_zero(row->at(0)),
+                         row->at(1) == "t",
+                         row->at(2) == "t",
+                         row->at(3) == "t",
+                         row->at(4) == "t",
+                         row->at(5),
+                         row->at(6)};
   }
 
   // Ensures that the role for an operator in a user's database (`rights.stand_in_role`) exists.
   // Creates it on the primary if needed, and waits until this node's PostgreSQL sees it.
-  [[nodiscard]] Result<void> ensure_stand_in_role(const Rights& rights) {
-    if (rights.owner.starts_with("seshat_") && rights.owner != postgres::kLocalUser)
-      return Error{"the database belongs to " + rights.owner + ": give it to a user first"};
+  [[nodiscard]] Result<void> ensure_stand_in_role(const SessionRights& rights) {
+    if (rights.database_owner.starts_with("seshat_") &&
+        rights.database_owner != postgres::kLocalUser)
+      return Error{"the database belongs to " + rights.database_owner +
+                   ": give it to a user first"};
     const std::string rows = std::string(postgres::kStandInRolesQuery) +
                              " WHERE id = to_regrole('" + rights.stand_in_role + "')";
     Result<void> created;
@@ -111,8 +113,8 @@ class Logins {
 
   // Takes a connection slot for `user`. Returns false if none is free. A few spare slots are
   // reserved for users with fewer than two connections, so that one user can't take all slots.
-  // Only users that `seshat sql` has created (`is_managed`) get a spare slot.
-  [[nodiscard]] bool acquire_connection(const std::string& user, bool is_managed) {
+  // Only users that `seshat sql` has created (`is_managed_role`) get a spare slot.
+  [[nodiscard]] bool try_acquire_client_slot(const std::string& user, bool is_managed) {
     const std::lock_guard lock(users_mutex_);
     const std::uint64_t spare =
         is_managed && connected_users_.count(user) < 2 ? postgres::kSpareConnections : 0;
@@ -120,8 +122,8 @@ class Logins {
     connected_users_.insert(user);
     return true;
   }
-  // Frees a connection slot that acquire_connection() has reserved for `user`.
-  void release_connection(const std::string& user) {
+  // Frees a connection slot that try_acquire_client_slot() has reserved for `user`.
+  void release_client_slot(const std::string& user) {
     const std::lock_guard lock(users_mutex_);
     connected_users_.erase(connected_users_.find(user));
   }
@@ -130,16 +132,17 @@ class Logins {
   // Creates `rights.stand_in_role`, a login role with the rights of `rights.owner`, on the primary.
   // If a user has created a role of that name (possible since PostgreSQL 16), renames that role
   // first.
-  [[nodiscard]] Result<void> create_stand_in_role(const Rights& rights) const {
+  [[nodiscard]] Result<void> create_stand_in_role(const SessionRights& rights) const {
     const auto primary = postgres::Connection::open(
         home_, {.port = postgres::Port::kPrimary, .timeout = std::chrono::seconds(15)});
     if (!primary) return primary.error();
     const std::string& name = rights.stand_in_role;
-    return (*primary)->run(
+    return (*primary)->execute(
         "DO $$ BEGIN IF EXISTS (SELECT FROM pg_authid WHERE NOT rolbypassrls AND rolname = '" +
         name + "') THEN EXECUTE format('ALTER ROLE " + name +
         " RENAME TO %I', 'renamed_' || gen_random_uuid()); END IF; END $$; CREATE ROLE " + name +
-        " LOGIN BYPASSRLS IN ROLE seshat_stand_ins, " + postgres::in_quotes(rights.owner, '"'));
+        " LOGIN BYPASSRLS IN ROLE seshat_stand_ins, " +
+        postgres::quote_sql(rights.database_owner, '"'));
   }
 
   // Returns whether a query finds any row. `rows` is the query's SQL text after FROM.
@@ -153,17 +156,17 @@ class Logins {
   [[nodiscard]] Result<postgres::Connection::Row> query_row(const std::string& query) {
     const std::lock_guard lock(connection_mutex_);
     if (connection_) {
-      if (auto row = connection_->row(query)) return row;
+      if (auto row = connection_->query_row(query)) return row;
     }
     auto opened = postgres::Connection::open(home_, {.timeout = std::chrono::seconds(15)});
     if (!opened) return opened.error();
     connection_ = *std::move(opened);
-    return connection_->row(query);
+    return connection_->query_row(query);
   }
 
-  const postgres::Home& home_;
+  const postgres::PostgresHome& home_;
   const std::uint64_t max_connections_;
-  // The last Raft term in which has_passwords() returned true.
+  // The last Raft term in which any_user_has_password() returned true.
   std::atomic<std::uint64_t> term_with_passwords_{0};
   std::mutex connection_mutex_;
   std::unique_ptr<postgres::Connection> connection_;

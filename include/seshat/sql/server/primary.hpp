@@ -21,24 +21,24 @@
 namespace seshat::sql_server {
 
 // The components that exist only while this node's PostgreSQL server is the primary.
-class Primary {
+class PrimaryServices {
  public:
-  [[nodiscard]] static Result<std::shared_ptr<Primary>> start(
+  [[nodiscard]] static Result<std::shared_ptr<PrimaryServices>> start(
       const postgres::Outbox::Environment& environment, const Clock& clock) {
     const auto control = postgres::open_control_connection(environment.home);
     if (!control) return control.error();
-    const Result<void> upgraded =
-        postgres::upgrade_cluster(environment.home, **control, environment.database.major);
+    const Result<void> upgraded = postgres::upgrade_roles_and_template(environment.home, **control,
+                                                                       environment.database.major);
     if (!upgraded) return upgraded.error();
     const auto rows =
         (*control)->query("SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')");
     if (!rows) return rows.error();
     std::set<postgres::Oid> databases;
-    for (const auto& row : *rows) databases.insert(postgres::number_of(row.at(0)));
-    return std::make_shared<Primary>(environment, clock, databases);
+    for (const auto& row : *rows) databases.insert(postgres::parse_uint_or_zero(row.at(0)));
+    return std::make_shared<PrimaryServices>(environment, clock, databases);
   }
-  Primary(const postgres::Outbox::Environment& environment, const Clock& clock,
-          const std::set<postgres::Oid>& databases)
+  PrimaryServices(const postgres::Outbox::Environment& environment, const Clock& clock,
+                  const std::set<postgres::Oid>& databases)
       : outbox(environment, databases),
         probe(environment.home, clock),
         home_(environment.home),
@@ -49,7 +49,7 @@ class Primary {
 
   // Returns whether clients may connect to the database `oid`. A new database must first pass the
   // locale check of accept_new_databases().
-  [[nodiscard]] bool is_accepted(postgres::Oid oid) {
+  [[nodiscard]] bool is_database_accepted(postgres::Oid oid) {
     const std::lock_guard lock(mutex_);
     return accepted_databases_.contains(oid);
   }
@@ -65,7 +65,7 @@ class Primary {
         "SELECT oid, datname, datcollate, datctype FROM pg_database WHERE " + condition);
     if (!rows) return rows.error();
     for (const auto& row : *rows) {
-      const postgres::Oid oid = postgres::number_of(row.at(0));
+      const postgres::Oid oid = postgres::parse_uint_or_zero(row.at(0));
       const std::string why =
           std::max(why_locale_unusable(row.at(2)), why_locale_unusable(row.at(3)));
       std::unique_lock lock(mutex_);
@@ -74,7 +74,7 @@ class Primary {
       refused_databases_.insert(oid);
       lock.unlock();
       const Result<void> dropped =
-          (*control)->run("DROP DATABASE " + postgres::in_quotes(row[1], '"') + " (FORCE)");
+          (*control)->execute("DROP DATABASE " + postgres::quote_sql(row[1], '"') + " (FORCE)");
       return Error{"the database " + row[1] +
                    (dropped ? " was not created: " : " can't be used: ") + why};
     }
@@ -84,12 +84,12 @@ class Primary {
   // Delivers the Redis commands of committed SQL transactions to their shards.
   postgres::Outbox outbox;
   // A health check that connects to the primary and commits, as a client would.
-  postgres::Probe probe;
+  postgres::HealthProbe probe;
 
  private:
-  const postgres::Home& home_;
+  const postgres::PostgresHome& home_;
   std::mutex mutex_;  // guards the members below
-  // The databases to which clients may connect; see is_accepted().
+  // The databases to which clients may connect; see is_database_accepted().
   std::set<postgres::Oid> accepted_databases_;
   // The databases that have failed the locale check of accept_new_databases().
   std::set<postgres::Oid> refused_databases_;

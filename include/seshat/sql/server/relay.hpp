@@ -42,7 +42,9 @@ namespace seshat::sql_server {
 class RelayLoops {
  public:
   // Returns one of the event loops, in round-robin order.
-  [[nodiscard]] asio::io_context& next() { return loops_[next_loop_index_++ % loops_.size()].io; }
+  [[nodiscard]] asio::io_context& next_loop() {
+    return loops_[next_loop_index_++ % loops_.size()].io;
+  }
 
  private:
   // An asio event loop with its own thread.
@@ -90,7 +92,7 @@ class Relay {
   Relay(asio::io_context& loop, Pipe& client, Pipe& server, ForwardingChecks requests,
         ForwardingChecks replies)
       : loop_(loop),
-        server_(server),
+        server_pipe_(server),
         client_to_server_(*this, client, server, std::move(requests)),
         server_to_client_(*this, server, client, std::move(replies)) {}
   ~Relay() {
@@ -123,10 +125,10 @@ class Relay {
     Direction(Relay& relay, Pipe& from, Pipe& to, ForwardingChecks check)
         : relay_(relay), from_(from), to_(to), checks_(std::move(check)) {}
 
-    void start(std::string_view bytes) { bytes.empty() ? read() : check(bytes); }
+    void start(std::string_view bytes) { bytes.empty() ? read() : check_and_forward(bytes); }
     void run_slow_check() {
       polls_on_session_thread_ = unsent_bytes_.size() >= kLargeReadBytes;
-      checks_.slow_check(unsent_bytes_) ? write() : relay_.end(*this);
+      checks_.slow_check(unsent_bytes_) ? write() : relay_.end_direction(*this);
     }
 
    private:
@@ -134,20 +136,20 @@ class Relay {
     void read() {
       polls_on_session_thread_ = false;
       const std::optional<std::string_view> bytes = from_.try_read();
-      if (!bytes) return from_.watch(PipeEvent::kReadable, *this);
-      bytes->empty() ? relay_.end(*this) : check(*bytes);
+      if (!bytes) return from_.notify_when_ready(PipeEvent::kReadable, *this);
+      bytes->empty() ? relay_.end_direction(*this) : check_and_forward(*bytes);
     }
-    void check(std::string_view bytes) {
+    void check_and_forward(std::string_view bytes) {
       unsent_bytes_ = bytes;
       checks_.quick_check(bytes) ? write() : relay_.queue_slow_check(*this);
     }
     void write() {
-      if (!to_.try_write(unsent_bytes_)) return relay_.end(*this);
-      unsent_bytes_.empty() ? from_.watch(PipeEvent::kReadable, *this)
-                            : to_.watch(PipeEvent::kWritable, *this);
+      if (!to_.try_write(unsent_bytes_)) return relay_.end_direction(*this);
+      unsent_bytes_.empty() ? from_.notify_when_ready(PipeEvent::kReadable, *this)
+                            : to_.notify_when_ready(PipeEvent::kWritable, *this);
     }
 
-    void pipe_is_ready(bool may_run_inline) override {
+    void on_pipe_ready(bool may_run_inline) override {
       polls_on_session_thread_ = false;
       may_run_inline ? resume() : asio::post(relay_.loop_, [this] { resume(); });
     }
@@ -162,7 +164,9 @@ class Relay {
         if (is_new) place->second.assign(number, ignored);
         place->second.async_wait(
             what == PipeEvent::kReadable ? Descriptor::wait_read : Descriptor::wait_write,
-            [this](const asio::error_code& error) { error ? relay_.end(*this) : resume(); });
+            [this](const asio::error_code& error) {
+              error ? relay_.end_direction(*this) : resume();
+            });
       });
     }
 
@@ -184,8 +188,8 @@ class Relay {
   }
   // Marks one direction of the relay as ended. If the client's requests have ended, also closes the
   // server's pipe for writing.
-  void end(const Direction& direction) {
-    if (&direction == &client_to_server_) server_.finish();
+  void end_direction(const Direction& direction) {
+    if (&direction == &client_to_server_) server_pipe_.half_close();
     const std::lock_guard lock(mutex_);
     (&direction == &client_to_server_ ? have_requests_ended_ : have_replies_ended_) = true;
     state_changed_.notify_one();
@@ -204,7 +208,7 @@ class Relay {
 
   asio::io_context& loop_;
   // The connection that leads to PostgreSQL.
-  Pipe& server_;
+  Pipe& server_pipe_;
   Direction client_to_server_;
   Direction server_to_client_;
   // asio's wrappers of the sockets, by file descriptor. Only the event loop uses them; the pipes

@@ -54,84 +54,87 @@ namespace seshat::sql_server {
 // A node's SQL service: it manages the local PostgreSQL server and serves SQL clients.
 class Service final : public SqlServer, private sql::Group::Listener {
  public:
-  Service(Environment environment, postgres::Home home, const Logger& logger)
+  Service(Environment environment, postgres::PostgresHome home, const Logger& logger)
       : environment_(std::move(environment)),
         home_(std::move(home)),
-        logger_(logger.of(LogComponent::kNode)) {}
+        logger_(logger.for_component(LogComponent::kNode)) {}
   ~Service() override;
   Service(const Service&) = delete;
   Service& operator=(const Service&) = delete;
 
   [[nodiscard]] Result<void> start() {
     if (Result<void> listening = sessions_.listen(); !listening) return listening;
-    environment_.group.listen(this);
-    command_pool_.start(2, "seshat-sql-ask");
-    keeper_thread_ = std::thread([this] { run(); });
+    environment_.group.set_listener(this);
+    admin_thread_pool_.start(2, "seshat-sql-ask");
+    supervisor_thread_ = std::thread([this] { run_supervisor_loop(); });
     start_periodic_threads();
     return {};
   }
 
-  void administer(std::vector<std::string> words, std::function<void(std::string)> done) override {
-    if (equals_ignoring_case(words.at(0), "status")) return done(commands_.run(words));
-    command_pool_.post(
-        [this, words = std::move(words), done = std::move(done)] { done(commands_.run(words)); });
+  void run_admin_command(std::vector<std::string> words,
+                         std::function<void(std::string)> done) override {
+    if (equals_ignoring_case(words.at(0), "status")) return done(admin_commands_.run(words));
+    admin_thread_pool_.post([this, words = std::move(words), done = std::move(done)] {
+      done(admin_commands_.run(words));
+    });
   }
   [[nodiscard]] sql::Metrics metrics() const override;
   [[nodiscard]] bool prepare_stop() override;
   void set_tls(std::shared_ptr<const tls::Context> tls) override {
-    sessions_.set_tls(std::move(tls));
+    sessions_.set_tls_context(std::move(tls));
   }
 
  private:
-  // The pause between two calls of sql::Keeper::step() while the keeper is busy.
-  static constexpr std::chrono::milliseconds kMinStepInterval{4};
-  // The pause between two calls of sql::Keeper::step(), so that WAL is written in batches.
+  // The pause between two calls of sql::PostgresSupervisor::step_supervisor() while the keeper is busy.
+  static constexpr std::chrono::milliseconds kBusyStepInterval{4};
+  // The pause between two calls of sql::PostgresSupervisor::step_supervisor(), so that WAL is written in batches.
   static constexpr std::chrono::milliseconds kStepInterval{10};
-  // The longest wait for a wake-up before sql::Keeper::step() runs anyway.
+  // The longest wait for a wake-up before sql::PostgresSupervisor::step_supervisor() runs anyway.
   static constexpr std::chrono::milliseconds kMaxStepInterval{100};
 
   // ---- sql::Group::Listener
-  void view_changed() override {
-    const std::lock_guard lock(mutex_);
-    if (!std::exchange(needs_keeper_step_, true)) keeper_wakeup_.notify_one();
+  void on_view_changed() override {
+    const std::lock_guard lock(supervisor_mutex_);
+    if (!std::exchange(needs_supervisor_step_, true)) supervisor_wakeup_.notify_one();
   }
   // Handles a message from the SQL service of another node.
-  void received(NodeId from, const EncodedMessage& encoded) override {
+  void on_message(NodeId from, const EncodedMessage& encoded) override {
     if (sql::Report report; encoded.kind == MessageKind::kSqlReport) {
       if (protobuf::decode<proto::SqlReport>(encoded.bytes, report))
         update_peer_report(from, report);
       return;
     }
-    Message message;
+    TunnelMessage message;
     if (!protobuf::decode<proto::SqlTunnel>(encoded.bytes, message)) return;
     if (auto tunnel = tunnels_.receive(from, message)) {
       const std::string host =
-          message.caller == Caller::kNode ? "" : "via a node: " + message.bytes;
-      sessions_.add({std::move(tunnel),
-                     Session::EndpointKind::kTunnel,
-                     message.caller,
-                     message.term,
-                     {},
-                     host});
+          message.caller == ClientKind::kNode ? "" : "via a node: " + message.bytes;
+      sessions_.start_session({std::move(tunnel),
+                               Session::EndpointKind::kTunnel,
+                               message.caller,
+                               message.term,
+                               {},
+                               host});
     }
   }
   // Tries to handle an SQL tunnel message without the event loop. Returns whether it was handled.
   bool try_receive_early(NodeId from, const EncodedMessage& encoded) override {
-    Message message;
+    TunnelMessage message;
     return encoded.kind == MessageKind::kSqlTunnel &&
            protobuf::decode<proto::SqlTunnel>(encoded.bytes, message) &&
-           tunnels_.receive_early(from, message);
+           tunnels_.try_receive_early(from, message);
   }
   // Handles a lost connection to `node`: ends its tunnels and discards its status report.
-  void disconnected(NodeId node) override {
-    tunnels_.disconnected(node);
+  void on_peer_disconnected(NodeId node) override {
+    tunnels_.on_node_disconnected(node);
     update_peer_report(node, std::nullopt);
   }
   void update_peer_report(NodeId node, const std::optional<sql::Report>& report) {
-    const std::lock_guard lock(mutex_);
-    report ? reports_.record_report(node, *report, clock_.now_ms()) : reports_.disconnected(node);
-    needs_keeper_step_ = has_new_reports_ = true;
-    keeper_wakeup_.notify_one();
+    const std::lock_guard lock(supervisor_mutex_);
+    report ? peer_reports_.record_report(node, *report, clock_.now_ms())
+           : peer_reports_.on_node_disconnected(node);
+    needs_supervisor_step_ = has_new_reports_ = true;
+    supervisor_wakeup_.notify_one();
   }
 
   [[nodiscard]] bool has_replica_port() const {
@@ -139,78 +142,80 @@ class Service final : public SqlServer, private sql::Group::Listener {
   }
 
   // ---- The keeper's thread
-  void run();
-  // Runs one sql::Keeper::step(), and publishes the new SQL status.
-  void step(sql::Keeper& keeper, const postgres::Server& server);
+  void run_supervisor_loop();
+  // Runs one sql::PostgresSupervisor::step_supervisor(), and publishes the new SQL status.
+  void step_supervisor(sql::PostgresSupervisor& keeper, const postgres::Server& server);
   // Fills `report` with PostgreSQL's version and the installed extensions and locales.
   void describe_installation(sql::Report& report, const postgres::Installation& installation);
 
   // ---- The keeper's thread or the watchdog
   void start_periodic_threads();
   // Shares the current status with the SQL sessions, and sends this node's report to its peers.
-  void publish();
+  void publish_status();
   void replace_hung_server(const Status& now, const sql::Reports& reports, sql::Report& own);
   // Logs a new SQL problem, a new state of PostgreSQL, and the first time that SQL is ready for
   // clients.
-  void log_changes(const sql::Report& report, const Status& now);
+  void log_status_changes(const sql::Report& report, const Status& now);
 
   const Environment environment_;
-  postgres::Home home_;
+  postgres::PostgresHome home_;
   const Logger logger_;
   const BootClock clock_{};
-  postgres::Outbox::Counts outbox_counts_;
+  postgres::Outbox::CommandCounts outbox_counts_;
   SharedStatus status_;
   Tunnels tunnels_{environment_.group, clock_};
   // Counts the commits that PostgreSQL has made visible without waiting for replication.
-  postgres::EarlyCommits early_commits_;
-  ReplyGate reply_gate_{environment_.group, home_, early_commits_};
-  Logins logins_{home_, environment_.config.sql.max_connections};
-  postgres::ResourceGuard resource_guard_{home_, environment_.config.limits.min_free_disk_mb << 20,
-                                          logger_};
-  postgres::Archive archive_{environment_.config.sql.archive_dir, environment_.group, logger_};
+  postgres::EarlyCommitCounter early_commit_counter_;
+  ReplyGate reply_gate_{environment_.group, home_, early_commit_counter_};
+  LoginAuthorizer login_authorizer_{home_, environment_.config.sql.max_connections};
+  postgres::SessionWatchdog session_watchdog_{
+      home_, environment_.config.limits.min_free_disk_mb << 20, logger_};
+  postgres::WalArchiver wal_archiver_{environment_.config.sql.archive_dir, environment_.group,
+                                      logger_};
   // Whether an operator has asked to clone this node's PostgreSQL standby afresh.
-  std::atomic<bool> wants_clone_{false};
+  std::atomic<bool> is_clone_requested_{false};
   // Whether a restart of the PostgreSQL primary was requested.
-  std::atomic<bool> wants_restart_{false};
+  std::atomic<bool> is_restart_requested_{false};
   std::atomic<bool> is_preparing_stop_{false};
   std::uint64_t stop_deadline_ms_ = 0;  // deadline of prepare_stop(); used only by the event loop
   RelayLoops relay_loops_;
   const Session::Environment session_environment_{
-      environment_.config, home_,       status_, tunnels_,        reply_gate_,
-      environment_.keys,   clock_,      logins_, resource_guard_, logger_,
+      environment_.config, home_,       status_,           tunnels_,          reply_gate_,
+      environment_.keys,   clock_,      login_authorizer_, session_watchdog_, logger_,
       is_preparing_stop_,  relay_loops_};
   Sessions sessions_{session_environment_, environment_.tls};
-  Commands commands_{{home_, status_, clock_, [this] { wants_clone_ = true; }}};
-  WorkPool command_pool_;
+  AdminCommands admin_commands_{{home_, status_, clock_, [this] { is_clone_requested_ = true; }}};
+  ThreadPool admin_thread_pool_;
 
-  // Only the thread that runs the sql::Keeper uses the members from here to the next blank line.
-  std::shared_ptr<Primary> primary_;
-  bool may_have_restore_file_ = true;  // the backup file left by `seshat restore` may still exist
+  // Only the thread that runs the sql::PostgresSupervisor uses the members from here to the next blank line.
+  std::shared_ptr<PrimaryServices> primary_services_;
+  bool needs_restore_file_cleanup_ =
+      true;  // the backup file left by `seshat restore` may still exist
   // The names of the installed PostgreSQL extensions, separated by spaces.
-  std::string extensions_;
+  std::string installed_extensions_;
   std::uint64_t next_extensions_scan_ms_ = 0;
   // The names of the locales installed on this machine, separated by spaces.
-  std::string locales_;
+  std::string installed_locales_;
   std::uint64_t next_locales_scan_ms_ = 0;
 
   std::mutex publish_mutex_;  // guards the members of this block
-  // The status after the last sql::Keeper::step(). It contains only this node's report.
+  // The status after the last sql::PostgresSupervisor::step_supervisor(). It contains only this node's report.
   Status last_step_status_;
   std::atomic<std::uint64_t> last_step_ms_{0};
   // The status report that was last sent to the other nodes.
-  sql::Report sent_report_;
+  sql::Report last_sent_report_;
   std::uint64_t next_report_ms_ = 0;
-  std::string logged_problem_;
+  std::string last_logged_problem_;
   bool has_logged_readiness_ = false;
 
-  std::mutex mutex_;      // guards the next four members
-  sql::Reports reports_;  // latest reports of the other nodes
+  std::mutex supervisor_mutex_;  // guards the next four members
+  sql::Reports peer_reports_;    // latest reports of the other nodes
   bool has_new_reports_ = false;
-  // Whether the keeper's thread should wake up and call sql::Keeper::step().
-  bool needs_keeper_step_ = false;
+  // Whether the keeper's thread should wake up and call sql::PostgresSupervisor::step_supervisor().
+  bool needs_supervisor_step_ = false;
   bool is_stopping_ = false;
-  std::condition_variable keeper_wakeup_;
-  std::thread keeper_thread_;
+  std::condition_variable supervisor_wakeup_;
+  std::thread supervisor_thread_;
   std::list<PeriodicThread> periodic_threads_;
 };
 
@@ -221,24 +226,24 @@ class Service final : public SqlServer, private sql::Group::Listener {
 // Shuts the service down. PostgreSQL is stopped first, which unblocks the sessions and commands
 // that wait for it.
 inline Service::~Service() {
-  environment_.group.listen(nullptr);
+  environment_.group.set_listener(nullptr);
   is_preparing_stop_ = true;
   status_.close();
   {
-    const std::lock_guard lock(mutex_);
+    const std::lock_guard lock(supervisor_mutex_);
     is_stopping_ = true;
   }
-  keeper_wakeup_.notify_one();
-  if (keeper_thread_.joinable()) keeper_thread_.join();
+  supervisor_wakeup_.notify_one();
+  if (supervisor_thread_.joinable()) supervisor_thread_.join();
   sessions_.close();
   periodic_threads_.clear();
-  command_pool_.stop();
+  admin_thread_pool_.stop();
 }
 
 inline bool Service::prepare_stop() {
   constexpr std::uint64_t kLeaderTransferTimeoutMs = 25'000;
   if (!is_preparing_stop_.exchange(true)) {
-    const SharedStatus::Snapshot now = status_.now();
+    const SharedStatus::Snapshot now = status_.current();
     const auto can_take_over = [&](NodeId voter) {
       return voter != now->view.self && now->report_of(voter).can_lead;
     };
@@ -246,152 +251,159 @@ inline bool Service::prepare_stop() {
       return true;
     stop_deadline_ms_ = clock_.now_ms() + kLeaderTransferTimeoutMs;
     environment_.group.request_transfer(NodeId{});
-    view_changed();
+    on_view_changed();
   }
-  return !environment_.group.view().transfer_to || clock_.now_ms() >= stop_deadline_ms_;
+  return !environment_.group.view().transfer_target || clock_.now_ms() >= stop_deadline_ms_;
 }
 
 inline void Service::start_periodic_threads() {
   periodic_threads_.emplace_back().start("seshat-watchdog", kMaxStepInterval, [this] {
     if (last_step_ms_ != 0 && clock_.now_ms() > last_step_ms_ + 2 * kMaxStepInterval.count())
-      publish();
+      publish_status();
   });
-  periodic_threads_.emplace_back().start("seshat-probe", postgres::Probe::kInterval, [this] {
-    if (const auto primary = status_.now()->primary) primary->probe.run();
+  periodic_threads_.emplace_back().start("seshat-probe", postgres::HealthProbe::kInterval, [this] {
+    if (const auto primary = status_.current()->primary_services) primary->probe.run();
   });
   periodic_threads_.emplace_back().start(
-      "seshat-guard", postgres::ResourceGuard::kInterval, [this] {
-        const SharedStatus::Snapshot now = status_.now();
+      "seshat-guard", postgres::SessionWatchdog::kCheckInterval, [this] {
+        const SharedStatus::Snapshot now = status_.current();
         if (now->own_report().state == sql::State::kReplica) {
-          if (has_replica_port()) resource_guard_.enforce_key_access();
-          if (sessions_.has_replica_clients()) resource_guard_.free_locks_for_replay();
-          resource_guard_.run(false);
+          if (has_replica_port()) session_watchdog_.enforce_key_access();
+          if (sessions_.has_replica_clients()) session_watchdog_.free_locks_for_replay();
+          session_watchdog_.end_offending_sessions(false);
         }
-        if (now->primary && resource_guard_.run(now->primary->probe.take_lock_table_full()))
-          now->primary->probe.restart_timers();
+        if (now->primary_services && session_watchdog_.end_offending_sessions(
+                                         now->primary_services->probe.take_lock_table_full()))
+          now->primary_services->probe.restart_timers();
       });
   if (environment_.config.sql.archive_dir.empty()) return;
-  periodic_threads_.emplace_back().start("seshat-archive", postgres::Archive::kInterval,
-                                         [this] { archive_.run(); });
+  periodic_threads_.emplace_back().start("seshat-archive", postgres::WalArchiver::kInterval,
+                                         [this] { wal_archiver_.archive_new_wal(); });
 }
 
-inline void Service::run() {
+inline void Service::run_supervisor_loop() {
   name_this_thread("seshat-keeper");
-  postgres::Server server(environment_.config, home_, environment_.group, early_commits_, logger_);
-  sql::Keeper keeper(environment_.group, server, {system_random});
-  std::unique_lock lock(mutex_);
+  postgres::Server server(environment_.config, home_, environment_.group, early_commit_counter_,
+                          logger_);
+  sql::PostgresSupervisor keeper(environment_.group, server, {system_random});
+  std::unique_lock lock(supervisor_mutex_);
   while (!is_stopping_) {
-    needs_keeper_step_ = false;
+    needs_supervisor_step_ = false;
     if (std::exchange(has_new_reports_, false)) {
-      keeper.reports() = reports_;
-      keeper.reports().record_report(keeper.view().self, keeper.report(), clock_.now_ms());
+      keeper.node_reports() = peer_reports_;
+      keeper.node_reports().record_report(keeper.view().self, keeper.own_report(), clock_.now_ms());
     }
     lock.unlock();
-    step(keeper, server);
-    std::this_thread::sleep_for(keeper.is_busy() ? kMinStepInterval : kStepInterval);
+    step_supervisor(keeper, server);
+    std::this_thread::sleep_for(keeper.needs_frequent_steps() ? kBusyStepInterval : kStepInterval);
     lock.lock();
-    if (!keeper.is_busy())
-      keeper_wakeup_.wait_for(lock, kMaxStepInterval,
-                              [this] { return needs_keeper_step_ || is_stopping_; });
+    if (!keeper.needs_frequent_steps())
+      supervisor_wakeup_.wait_for(lock, kMaxStepInterval,
+                                  [this] { return needs_supervisor_step_ || is_stopping_; });
   }
   lock.unlock();
-  if (primary_) primary_->outbox.stop();
+  if (primary_services_) primary_services_->outbox.stop();
 }
 
-// Calls `keeper.step()` once, creates or destroys `primary_` to match PostgreSQL's role, and
+// Calls `keeper.step_supervisor()` once, creates or destroys `primary_services_` to match PostgreSQL's role, and
 // publishes the new status. The primary serves clients only while its Outbox runs, because the
 // Outbox must see every call of at_commit.
-inline void Service::step(sql::Keeper& keeper, const postgres::Server& server) {
-  if (wants_clone_.exchange(false)) keeper.request_clone();
-  if (wants_restart_.exchange(false) && primary_)
-    keeper.restart({"the primary has stopped serving"});
-  keeper.set_first_unarchived_piece(archive_.next_piece());
-  if (keeper.report().state == sql::State::kReplica && sessions_.has_replica_clients())
-    resource_guard_.free_locks_for_replay();
+inline void Service::step_supervisor(sql::PostgresSupervisor& keeper,
+                                     const postgres::Server& server) {
+  if (is_clone_requested_.exchange(false)) keeper.request_clone();
+  if (is_restart_requested_.exchange(false) && primary_services_)
+    keeper.restart_postgres({"the primary has stopped serving"});
+  keeper.set_first_unarchived_piece(wal_archiver_.next_piece_to_archive());
+  if (keeper.own_report().state == sql::State::kReplica && sessions_.has_replica_clients())
+    session_watchdog_.free_locks_for_replay();
   keeper.step(clock_.now_ms());
-  const sql::View& view = keeper.view();
-  if (keeper.report().primary_in != Term{} && !primary_) {
+  const sql::GroupView& view = keeper.view();
+  if (keeper.own_report().primary_in != Term{} && !primary_services_) {
     const std::size_t workers =
         environment_.config.sql.max_connections + postgres::kSpareConnections;
-    auto started = Primary::start({home_, environment_.keys, outbox_counts_, logger_,
-                                   view.log.database, view.history_name(), workers},
-                                  clock_);
-    if (!started) keeper.restart({"the outbox can't start: " + started.error().text});
-    if (started) primary_ = *std::move(started);
+    auto started = PrimaryServices::start({home_, environment_.keys, outbox_counts_, logger_,
+                                           view.log.database, view.history_name(), workers},
+                                          clock_);
+    if (!started) keeper.restart_postgres({"the outbox can't start: " + started.error().text});
+    if (started) primary_services_ = *std::move(started);
   }
-  sql::Report report = keeper.report();
-  const auto ended = report.primary_in == Term{} ? std::exchange(primary_, nullptr) : nullptr;
+  sql::Report report = keeper.own_report();
+  const auto ended =
+      report.primary_in == Term{} ? std::exchange(primary_services_, nullptr) : nullptr;
   if (server.installation()) describe_installation(report, *server.installation());
   {
     const std::lock_guard lock(publish_mutex_);
     last_step_status_ = {view,
                          {{view.self, report}},
-                         server.installation() ? server.installation()->bin : "",
-                         keeper.failures(),
+                         server.installation() ? server.installation()->bin_dir : "",
+                         keeper.total_failures(),
                          keeper.are_commits_blocked(),
-                         primary_};
+                         primary_services_};
     last_step_ms_ = clock_.now_ms();
   }
-  publish();
+  publish_status();
   if (ended) ended->outbox.stop();
-  commands_.drop_idle_backups();
-  if (report.admits_clients && std::exchange(may_have_restore_file_, false))
+  admin_commands_.drop_idle_backups();
+  if (report.admits_clients && std::exchange(needs_restore_file_cleanup_, false))
     home_.remove(backup::kRestoredSqlFile);
 }
 
 inline void Service::describe_installation(sql::Report& report,
                                            const postgres::Installation& installation) {
   if (clock_.now_ms() >= next_extensions_scan_ms_) {
-    next_extensions_scan_ms_ = clock_.now_ms() + 4 * sql::Reports::kIntervalMs;
-    extensions_ = postgres::extensions_of(installation);
+    next_extensions_scan_ms_ = clock_.now_ms() + 4 * sql::Reports::kReportIntervalMs;
+    installed_extensions_ = postgres::available_extensions(installation);
   }
   if (clock_.now_ms() >= next_locales_scan_ms_) {
     next_locales_scan_ms_ = clock_.now_ms() + 10'000;
-    locales_.clear();
+    installed_locales_.clear();
     const auto add = [this](std::string_view name) {
-      locales_ += postgres::normalize_locale(name) + " ";
+      installed_locales_ += postgres::normalize_locale(name) + " ";
     };
-    if (!postgres::run(home_, {{"/usr/bin/locale", "-a"}, {}, -1, add}, false)) locales_.clear();
+    if (!postgres::run_program(home_, {{"/usr/bin/locale", "-a"}, {}, -1, add}, false))
+      installed_locales_.clear();
   }
   report.version = installation.version;
-  report.extensions = extensions_;
-  report.locales = locales_;
+  report.extensions = installed_extensions_;
+  report.locales = installed_locales_;
 }
 
 // Publishes the current status to the sessions, and sends this node's report to the other nodes. It
 // never waits for the disk or for PostgreSQL.
-inline void Service::publish() {
+inline void Service::publish_status() {
   const std::lock_guard lock(publish_mutex_);
   const std::uint64_t now_ms = clock_.now_ms();
   const sql::Reports reports = [this] {
-    const std::lock_guard reading(mutex_);
-    return reports_;
+    const std::lock_guard reading(supervisor_mutex_);
+    return peer_reports_;
   }();
   Status now = last_step_status_;
   now.view = environment_.group.view();
   sql::Report& own = now.reports[now.view.self];
-  if (!now.view.leads || own.primary_in != now.view.term) own.primary_in = {};
+  if (!now.view.is_ready_leader || own.primary_in != now.view.term) own.primary_in = {};
   replace_hung_server(now, reports, own);
   own.can_lead = own.can_lead && !is_preparing_stop_;
-  if (own.problem.empty()) own.problem = archive_.problem();
-  if (own.problem.empty() && now.primary) own.problem = now.primary->outbox.problem();
+  if (own.problem.empty()) own.problem = wal_archiver_.problem();
+  if (own.problem.empty() && now.primary_services)
+    own.problem = now.primary_services->outbox.problem();
   std::vector<NodeId> candidates;
   for (const NodeId node : now.view.members) {
-    if (const sql::Report* report = reports.of(node, now_ms)) now.reports[node] = *report;
+    if (const sql::Report* report = reports.fresh_report_of(node, now_ms))
+      now.reports[node] = *report;
     if (now.report_of(node).can_lead && now.report_of(node).is_current) candidates.push_back(node);
   }
   environment_.group.set_transfer_candidates(std::move(candidates));
-  sessions_.check(now);
-  log_changes(own, now);
+  sessions_.close_stale_sessions(now);
+  log_status_changes(own, now);
   status_.publish(now);
   const auto urgent_fields = [](const sql::Report& report) {
     return std::tie(report.state, report.problem, report.database, report.can_lead,
                     report.primary_in, report.admits_clients, report.replica_in, report.source_in,
                     report.is_current);
   };
-  if (now_ms < next_report_ms_ && urgent_fields(own) == urgent_fields(sent_report_)) return;
-  next_report_ms_ = now_ms + sql::Reports::kIntervalMs;
-  sent_report_ = own;
+  if (now_ms < next_report_ms_ && urgent_fields(own) == urgent_fields(last_sent_report_)) return;
+  next_report_ms_ = now_ms + sql::Reports::kReportIntervalMs;
+  last_sent_report_ = own;
   for (const NodeId node : now.view.members) {
     if (node != now.view.self)
       environment_.group.send(node,
@@ -401,7 +413,7 @@ inline void Service::publish() {
 }
 
 // Transfers leadership if this node's PostgreSQL hangs. A primary counts as hung if its health
-// probe keeps failing. Any other server counts as hung if it blocks sql::Keeper::step(). A hung
+// probe keeps failing. Any other server counts as hung if it blocks sql::PostgresSupervisor::step_supervisor(). A hung
 // primary is also restarted: at once if another node can take over, otherwise after
 // kRestartAfterHangMs.
 inline void Service::replace_hung_server(const Status& now, const sql::Reports& reports,
@@ -409,68 +421,70 @@ inline void Service::replace_hung_server(const Status& now, const sql::Reports& 
   constexpr std::uint64_t kRestartAfterHangMs = 20'000;
   const std::uint64_t now_ms = clock_.now_ms();
   const bool is_primary = own.primary_in != Term{};
-  const postgres::Probe::Failure failure =
-      is_primary
-          ? now.primary->probe.check(now.view.log.end)
-          : postgres::Probe::Failure{now_ms - last_step_ms_, "it or its disk does not answer"};
-  if (failure.duration_ms < postgres::Probe::kHangTimeoutMs) return;
+  const postgres::HealthProbe::Failure failure =
+      is_primary ? now.primary_services->probe.poll_failure(now.view.log.end)
+                 : postgres::HealthProbe::Failure{now_ms - last_step_ms_,
+                                                  "it or its disk does not answer"};
+  if (failure.duration_ms < postgres::HealthProbe::kHangTimeoutMs) return;
   own.problem = "PostgreSQL does not serve: " + failure.reason;
   own.admits_clients = own.can_lead = own.is_current = false;
-  const NodeId to = reports.successor(now.view, false, now_ms);
+  const NodeId to = reports.best_next_leader(now.view, false, now_ms);
   const bool is_replaced =
-      to != NodeId{} && (!is_primary || reports.has_majority(now.view, 0, now_ms));
+      to != NodeId{} && (!is_primary || reports.majority_has_copy(now.view, 0, now_ms));
   if (is_replaced && now.view.leader == now.view.self) environment_.group.transfer_leadership(to);
   // Let Raft check for a stalled disk, which a restart of PostgreSQL would not cure.
   if (!is_replaced) environment_.group.probe_disk();
   if (is_primary && (is_replaced || failure.duration_ms > kRestartAfterHangMs))
-    wants_restart_ = true;
+    is_restart_requested_ = true;
 }
 
-inline void Service::log_changes(const sql::Report& report, const Status& now) {
-  if (report.problem != logged_problem_ && !report.problem.empty()) {
+inline void Service::log_status_changes(const sql::Report& report, const Status& now) {
+  if (report.problem != last_logged_problem_ && !report.problem.empty()) {
     logger_.warn("SQL has a problem on this node", {{"reason", report.problem}});
   }
-  logged_problem_ = report.problem;
+  last_logged_problem_ = report.problem;
   const bool is_transient = report.state == sql::State::kWaiting ||
                             report.state == sql::State::kStarting ||
                             report.state == sql::State::kUnusable;
-  if (report.state != sent_report_.state) {
+  if (report.state != last_sent_report_.state) {
     logger_.log(is_transient ? LogLevel::kDebug : LogLevel::kInfo, "PostgreSQL has a new state",
                 {{"state", name_of(report.state)}});
   }
-  if (now.admits_clients() && !std::exchange(has_logged_readiness_, true)) {
+  if (now.is_accepting_clients() && !std::exchange(has_logged_readiness_, true)) {
     logger_.info("ready for SQL clients", {{"address", environment_.config.sql.addr}});
   }
 }
 
 inline sql::Metrics Service::metrics() const {
-  const SharedStatus::Snapshot now = status_.now();
-  const sql::WalLog& log = now->view.log;
+  const SharedStatus::Snapshot now = status_.current();
+  const sql::WalMetadata& log = now->view.log;
   const auto has_copy = [&](const sql::Report& report) {
     return report.database != 0 && report.database == log.database.token;
   };
   sql::Metrics metrics;
-  metrics.not_serving = now->why_not_serving();
+  metrics.not_serving_reason = now->why_not_serving();
   metrics.is_primary = now->own_report().state == sql::State::kPrimary;
-  metrics.primary = now->admits_clients() ? now->view.leader.value : 0;
+  metrics.primary_node_id = now->is_accepting_clients() ? now->view.leader.value : 0;
   // Report a missing or stale copy of the SQL database, except in term 0 of the SQL group. That
   // term means that SQL is still being enabled node by node.
   if (now->view.self == NodeId{} || (now->view.term != Term{} && !now->own_report().is_current)) {
-    metrics.not_current_reason =
+    metrics.restart_blocked_reason =
         "this node has no current copy of the SQL database; see seshat sql status";
   }
   metrics.are_commits_blocked = now->are_commits_blocked;
-  metrics.is_archiving_failing = !archive_.problem().empty();
-  metrics.archive_lag_secs = archive_.lag_secs();
-  metrics.archive_gaps = archive_.gaps();
-  metrics.outbox_waiting = now->primary ? now->primary->outbox.pending_transaction_count() : 0;
+  metrics.is_archiving_failing = !wal_archiver_.problem().empty();
+  metrics.archive_lag_secs = wal_archiver_.lag_secs();
+  metrics.archive_gaps = wal_archiver_.wal_gap_count();
+  metrics.outbox_waiting =
+      now->primary_services ? now->primary_services->outbox.pending_transaction_count() : 0;
   metrics.has_copy = has_copy(now->own_report());
-  for (const auto& [node, report] : now->reports) metrics.copies += has_copy(report) ? 1 : 0;
+  for (const auto& [node, report] : now->reports)
+    metrics.nodes_with_copy += has_copy(report) ? 1 : 0;
   metrics.wal_end_bytes = log.end;
-  metrics.kept_wal_bytes = log.kept_bytes();
+  metrics.kept_wal_bytes = log.retained_bytes();
   metrics.replay_lag_bytes = now->own_report().lag_bytes;
-  metrics.connections = sessions_.count();
-  metrics.failures = now->failures;
+  metrics.connections = sessions_.client_session_count();
+  metrics.failures = now->postgres_failure_count;
   metrics.outbox_executed = outbox_counts_.executed_commands;
   metrics.outbox_failed = outbox_counts_.failed_commands;
   return metrics;
@@ -481,7 +495,8 @@ inline sql::Metrics Service::metrics() const {
 template <class>
 seshat::Result<std::unique_ptr<seshat::SqlServer>> seshat::open_sql_server(
     SqlServer::Environment environment, const Logger& logger) {
-  auto home = postgres::Home::open(environment.config.node.data_dir, environment.config.sql.user);
+  auto home =
+      postgres::PostgresHome::open(environment.config.node.data_dir, environment.config.sql.user);
   if (!home) return home.error();
   auto service =
       std::make_unique<sql_server::Service>(std::move(environment), *std::move(home), logger);

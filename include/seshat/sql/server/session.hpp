@@ -56,7 +56,7 @@ class Session {
  public:
   using Pipe = postgres::Pipe;
   enum class EndpointKind : std::uint8_t {
-    kPort,           // the TCP port sql.addr
+    kPrimaryPort,    // the TCP port sql.addr
     kReplicaPort,    // the TCP port sql.replica_addr
     kTunnel,         // a connection that another node forwards to this node, the leader
     kPrimarySocket,  // the Unix socket by which Seshat's own programs reach the primary
@@ -65,8 +65,8 @@ class Session {
   // A newly accepted connection, from which a Session is created.
   struct NewConnection {
     std::shared_ptr<Pipe> client;
-    EndpointKind endpoint_kind = EndpointKind::kPort;
-    Caller caller = Caller::kClient;
+    EndpointKind endpoint_kind = EndpointKind::kPrimaryPort;
+    ClientKind client_kind = ClientKind::kClient;
     Term term = {};                                // for a forwarded connection: its Raft term
     std::shared_ptr<const tls::Context> tls = {};  // null: clients can't use TLS
     std::string host = {};                         // the client's host; empty for Seshat itself
@@ -75,14 +75,14 @@ class Session {
   // The objects that all sessions share.
   struct Environment {
     const Config& config;
-    const postgres::Home& home;
+    const postgres::PostgresHome& home;
     const SharedStatus& status;
     Tunnels& tunnels;
-    ReplyGate& gate;
-    sql::Keys& keys;
+    ReplyGate& reply_gate;
+    sql::RedisBridge& keys;
     const Clock& clock;
-    Logins& logins;
-    const postgres::ResourceGuard& resource_guard;
+    LoginAuthorizer& login_authorizer;
+    const postgres::SessionWatchdog& session_watchdog;
     const Logger& logger;
     const std::atomic<bool>& is_stopping;
     RelayLoops& relay_loops;
@@ -91,48 +91,50 @@ class Session {
   Session(const Environment& environment, NewConnection connection)
       : environment_(environment),
         connection_(std::move(connection)),
-        client_(connection_.client),
-        caller_(connection_.caller),
-        deadline_ms_(environment.clock.now_ms() + kFirstPacketTimeoutMs) {}
+        client_pipe_(connection_.client),
+        client_kind_(connection_.client_kind),
+        disconnect_deadline_ms_(environment.clock.now_ms() + kFirstPacketTimeoutMs) {}
 
   // Serves the client until the session ends. A refused client gets a FATAL error.
   void run() {
-    if (const std::optional<Refusal> refusal = serve()) {
-      (void)client_->write(pgwire::error("FATAL", refusal->code, refusal->text));
+    if (const std::optional<FatalError> refusal = serve_connection()) {
+      (void)client_pipe_->write(
+          pgwire::encode_error_or_notice("FATAL", refusal->code, refusal->text));
     }
-    client_->finish();
+    client_pipe_->half_close();
     abort();
   }
   // Stops counting this session towards sql.max_connections. Call it after run().
-  void release_connection() {
-    if (connection_slot_user_) environment_.logins.release_connection(*connection_slot_user_);
+  void release_client_slot() {
+    if (user_holding_slot_) environment_.login_authorizer.release_client_slot(*user_holding_slot_);
   }
 
   // Ends the session if its PostgreSQL server is no longer the primary (or replica) that the
   // session connected to, or if the client's login has timed out.
-  void check(const Status& now) {
+  void close_if_stale(const Status& now) {
     const std::lock_guard lock(mutex_);
     const bool has_lost_role =
         (route_ == Route::kPrimary &&
-         (now.primary != primary_ || now.own_report().primary_in != term_)) ||
+         (now.primary_services != primary_services_ || now.own_report().primary_in != term_)) ||
         (route_ == Route::kCloneSource && now.own_report().source_in != term_) ||
         (route_ == Route::kTunnel && now.view.term > term_) ||
         (route_ == Route::kReplica &&
-         (now.view.leads || now.own_report().state != sql::State::kReplica));
+         (now.view.is_ready_leader || now.own_report().state != sql::State::kReplica));
     const bool has_lost_access =
-        is_passwordless_login_ && environment_.keys.access() == sql::Keys::Access::kRestricted;
-    const bool must_stop = now.view.is_stopping && server_ != nullptr;
+        is_passwordless_login_ &&
+        environment_.keys.access_mode() == sql::RedisBridge::AccessMode::kRestricted;
+    const bool must_stop = now.view.is_stopping && server_pipe_ != nullptr;
     if ((has_lost_role || has_lost_access || must_stop) && !is_ended_.exchange(true)) {
-      deadline_ms_ = environment_.clock.now_ms() + kFinalErrorTimeoutMs;
-      server_->close();
+      disconnect_deadline_ms_ = environment_.clock.now_ms() + kFinalErrorTimeoutMs;
+      server_pipe_->close();
     }
-    if (deadline_ms_ != 0 && environment_.clock.now_ms() > deadline_ms_)
+    if (disconnect_deadline_ms_ != 0 && environment_.clock.now_ms() > disconnect_deadline_ms_)
       connection_.client->close();
   }
   void abort() {
     const std::lock_guard lock(mutex_);
     is_ended_ = true;
-    if (server_) server_->close();
+    if (server_pipe_) server_pipe_->close();
     connection_.client->close();
   }
 
@@ -156,64 +158,65 @@ class Session {
     kPreparedCommit
   };
   // A FATAL error for the client: an SQLSTATE code and a message.
-  struct Refusal {
+  struct FatalError {
     std::string_view code;
     std::string text;
   };
-  using MaybeError = std::optional<Refusal>;  // the fatal error to send to the client, if any
+  using MaybeError = std::optional<FatalError>;  // the fatal error to send to the client, if any
   using Kind = pgwire::FirstPacket::Kind;
 
   static constexpr std::uint64_t kFirstPacketTimeoutMs = 10'000;
   // The time limit for sending a fatal error to the client before the session closes.
   static constexpr std::uint64_t kFinalErrorTimeoutMs = 1'000;
   static constexpr std::uint64_t kLoginTimeoutMs = 60'000;
-  static constexpr std::size_t kMaxLoginBytes = 64 << 10;  // size limit of one login message
+  static constexpr std::size_t kMaxLoginMessageBytes = 64 << 10;  // size limit of one login message
 
   // How long a new client waits for a server to become available, as during an election.
   static constexpr std::chrono::milliseconds kServerWaitTimeout{3'000};
 
   // Returns the error for a client whose connection to the primary was lost.
-  [[nodiscard]] static Refusal lost_server_error() {
+  [[nodiscard]] static FatalError lost_server_error() {
     return {"57P01",
             "the primary has changed or can't be reached: connect again. A COMMIT that was "
             "under way may have succeeded"};
   }
-  // Builds PostgreSQL's error cannot_connect_now (57P03) with the message `why`.
-  [[nodiscard]] static Refusal cannot_connect_now(const std::string& why) {
+  // Builds PostgreSQL's error cannot_connect_error (57P03) with the message `why`.
+  [[nodiscard]] static FatalError cannot_connect_error(const std::string& why) {
     return {"57P03", why + "; see `seshat sql status`"};
   }
   // Creates the handler for the Redis commands that this session sends as SQL queries.
-  [[nodiscard]] KeyQueries key_queries(KeyQueries::RegisterCall register_call,
-                                       std::function<bool()> is_allowed = {}) const {
+  [[nodiscard]] RedisQueryHandler make_redis_query_handler(
+      RedisQueryHandler::RegisterAtCommit register_call,
+      std::function<bool()> is_allowed = {}) const {
     const std::size_t max_bytes = 3 * environment_.config.limits.max_request_size_bytes;
-    return KeyQueries(
+    return RedisQueryHandler(
         {environment_.keys, max_bytes, is_ended_, std::move(register_call), std::move(is_allowed)});
   }
   [[nodiscard]] bool is_tcp_client() const {
-    return connection_.endpoint_kind == EndpointKind::kPort ||
+    return connection_.endpoint_kind == EndpointKind::kPrimaryPort ||
            connection_.endpoint_kind == EndpointKind::kReplicaPort;
   }
-  void set_deadline(std::uint64_t at_ms) {
+  void set_disconnect_deadline(std::uint64_t at_ms) {
     const std::lock_guard lock(mutex_);
-    if (!is_ended_) deadline_ms_ = at_ms;
+    if (!is_ended_) disconnect_deadline_ms_ = at_ms;
   }
   // Opens the new databases that the SQL `condition` selects to clients, after checking their
   // locales; see Primary::accept_new_databases().
   [[nodiscard]] Result<void> accept_new_databases(const std::string& condition) const {
-    return primary_->accept_new_databases(
-        condition, [now = environment_.status.now()](const std::string& locale) {
+    return primary_services_->accept_new_databases(
+        condition, [now = environment_.status.current()](const std::string& locale) {
           return now->why_locale_unusable(locale);
         });
   }
 
   // Serves the connection, beginning with its startup packet. Returns the fatal error, if any.
-  [[nodiscard]] MaybeError serve();
+  [[nodiscard]] MaybeError serve_connection();
   [[nodiscard]] MaybeError read_first_packet();
   // Chooses the PostgreSQL server for this client, on this node or the leader, and connects to it.
-  [[nodiscard]] MaybeError connect();
-  [[nodiscard]] MaybeError check_startup_parameters();
+  [[nodiscard]] MaybeError connect_to_server();
+  [[nodiscard]] MaybeError prepare_startup_parameters();
   // Forwards the client's cancel request to the server.
-  [[nodiscard]] MaybeError cancel();
+  [[nodiscard]] MaybeError forward_cancel_request();
   // Serves a connection through which Seshat's SQL functions access Redis keys.
   [[nodiscard]] MaybeError serve_sql_functions();
   // Serves a connection that Seshat itself has opened, for example to make a backup.
@@ -226,50 +229,50 @@ class Session {
   // Reconnects an operator's session as a role that has only the rights of the database's owner.
   [[nodiscard]] MaybeError reconnect_as_stand_in_role(std::string& greeting);
   // Forwards bytes between the client and the server until the session ends.
-  [[nodiscard]] MaybeError relay();
+  [[nodiscard]] MaybeError relay_until_closed();
   // The next three functions decide whether the Relay may forward bytes. Only the last may block.
-  [[nodiscard]] bool may_forward_request_now(std::string_view bytes);
-  [[nodiscard]] bool may_forward_replies_now(std::string_view bytes);
+  [[nodiscard]] bool can_forward_request_now(std::string_view bytes);
+  [[nodiscard]] bool try_approve_replies(std::string_view bytes);
   // Waits until PostgreSQL's reply `bytes` may go to the client. Returns false if they never may.
-  [[nodiscard]] bool may_forward_replies(std::string_view& bytes);
+  [[nodiscard]] bool await_replies_approved(std::string_view& bytes);
   // Classifies a message from PostgreSQL, for example as a possible commit.
-  [[nodiscard]] static ReplyKind kind_of(const pgwire::Scanner& reply);
+  [[nodiscard]] static ReplyKind classify_reply(const pgwire::MessageScanner& reply);
   // Does the work that must precede forwarding PostgreSQL's latest message. Returns a notice for
   // the client ("" for none), or nullopt if the message must not be sent.
   [[nodiscard]] std::optional<std::string> prepare_to_forward_reply();
-  // Updates may_send_error_ after replies were forwarded. Seshat may send its own error only
+  // Updates can_send_error_ after replies were forwarded. Seshat may send its own error only
   // between messages, and not directly after an error from PostgreSQL.
-  void note_forwarded_replies() {
-    may_send_error_ = reply_scanner_.is_between_messages() && reply_scanner_.type() != 'E';
+  void update_can_send_error() {
+    can_send_error_ = reply_scanner_.is_between_messages() && reply_scanner_.type() != 'E';
   }
 
   const Environment& environment_;
   const NewConnection connection_;
-  std::shared_ptr<Pipe> client_;  // pipe to the client; a TlsPipe if the client uses TLS
+  std::shared_ptr<Pipe> client_pipe_;  // pipe to the client; a TlsPipe if the client uses TLS
   // The kind of client: an ordinary one, a local one, or Seshat itself.
-  Caller caller_;
+  ClientKind client_kind_;
   pgwire::FirstPacket first_packet_;
   bool uses_keys_database_ = false;  // the client has connected to the database `keys`
-  postgres::Pid pid_ = 0;            // process id of the session's PostgreSQL backend
+  postgres::Pid backend_pid_ = 0;    // process id of the session's PostgreSQL backend
   // The oid of the client's database. It is set only after a login at this node's primary.
-  postgres::Oid database_ = 0;
+  postgres::Oid database_oid_ = 0;
   std::string login_error_;  // why the login has failed, for the node's log
-  Logins::Rights rights_;
+  LoginAuthorizer::SessionRights rights_;
   // The user for whom Logins counts this connection towards the connection limits, if any.
-  std::optional<std::string> connection_slot_user_;
+  std::optional<std::string> user_holding_slot_;
   // The last bytes that the client sent, kept to find a keyword that is split across two reads.
   std::string previous_request_tail_;
   // If set, the client gets this error instead of lost_server_error() when the session ends.
-  std::optional<Refusal> final_error_;
+  std::optional<FatalError> final_error_;
   // Whether the client has logged in at a TCP port without a password.
   std::atomic<bool> is_passwordless_login_{false};
   std::string unprocessed_input_;  // bytes read from the client, but not processed yet
-  pgwire::Scanner reply_scanner_{512};
+  pgwire::MessageScanner reply_scanner_{512};
   // The bytes of the last read from PostgreSQL, with Seshat's own notices inserted.
   std::string replies_with_notices_;
   // Whether Seshat may send an error of its own: the client has received only complete messages,
   // and the last one was not an error.
-  bool may_send_error_ = true;
+  bool can_send_error_ = true;
   std::atomic<bool> has_logged_in_{false};
   std::atomic<bool> has_sent_terminate_{false};
 
@@ -278,59 +281,64 @@ class Session {
   // Where the session's traffic goes, such as the local primary or a tunnel to another node.
   Route route_ = Route::kNone;
   Term term_;
-  std::shared_ptr<Primary> primary_;  // null unless the session uses this node's primary
-  std::shared_ptr<Pipe> server_;
-  std::uint64_t deadline_ms_;  // when check() disconnects the client; 0: never
+  std::shared_ptr<PrimaryServices>
+      primary_services_;  // null unless the session uses this node's primary
+  std::shared_ptr<Pipe> server_pipe_;
+  std::uint64_t disconnect_deadline_ms_;  // when close_if_stale() disconnects the client; 0: never
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline Session::MaybeError Session::serve() {
+inline Session::MaybeError Session::serve_connection() {
   if (MaybeError fatal_error = read_first_packet();
       fatal_error || first_packet_.kind == Kind::kIncomplete)
     return fatal_error;
-  set_deadline(caller_ == Caller::kNode ? 0 : environment_.clock.now_ms() + kLoginTimeoutMs);
+  set_disconnect_deadline(
+      client_kind_ == ClientKind::kNode ? 0 : environment_.clock.now_ms() + kLoginTimeoutMs);
   if (connection_.endpoint_kind == EndpointKind::kKeysSocket) return serve_sql_functions();
-  if (MaybeError fatal_error = connect()) return fatal_error;
-  if (first_packet_.kind == Kind::kCancel) return cancel();
+  if (MaybeError fatal_error = connect_to_server()) return fatal_error;
+  if (first_packet_.kind == Kind::kCancel) return forward_cancel_request();
   pgwire::Parameters& parameters = first_packet_.parameters;
   if (parameters["database"].empty()) parameters["database"] = parameters["user"];
   uses_keys_database_ =
       route_ != Route::kTunnel && parameters["database"] == postgres::kKeysDatabase;
-  return caller_ == Caller::kNode ? serve_internal_client() : serve_client();
+  return client_kind_ == ClientKind::kNode ? serve_internal_client() : serve_client();
 }
 
 inline Session::MaybeError Session::serve_sql_functions() {
-  const auto register_call = [this](const postgres::Outbox::Call& call) {
-    const std::shared_ptr<Primary> primary = environment_.status.now()->primary;
+  const auto register_call = [this](const postgres::Outbox::AtCommitCall& call) {
+    const std::shared_ptr<PrimaryServices> primary =
+        environment_.status.current()->primary_services;
     return primary ? primary->outbox.register_call(call) : Error{"this node has no primary"};
   };
-  if (client_->write(KeyQueries::greeting()))
-    key_queries(register_call).serve(*client_, unprocessed_input_);
+  if (client_pipe_->write(RedisQueryHandler::login_accepted_messages()))
+    make_redis_query_handler(register_call).serve_client(*client_pipe_, unprocessed_input_);
   return std::nullopt;
 }
 
 inline Session::MaybeError Session::serve_internal_client() {
-  if (uses_keys_database_ && primary_) return pause_outbox();
-  if (!server_->write(pgwire::startup(first_packet_.parameters, first_packet_.version)))
+  if (uses_keys_database_ && primary_services_) return pause_outbox();
+  if (!server_pipe_->write(
+          pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version)))
     return lost_server_error();
-  return relay();
+  return relay_until_closed();
 }
 
 // Pauses the delivery of the Redis commands that SQL transactions have queued with
 // seshat.at_commit(). A backup requests the pause by connecting to the database `keys`, and ends it
 // by sending its first query.
 inline Session::MaybeError Session::pause_outbox() {
-  const bool is_paused = primary_->outbox.pause();
-  if (is_paused && client_->write(KeyQueries::greeting()) && !client_->read().empty() &&
-      environment_.gate.may_reply(term_, is_ended_)) {
-    (void)client_->write(pgwire::Body().bytes("I").message('Z'));
+  const bool is_paused = primary_services_->outbox.pause();
+  if (is_paused && client_pipe_->write(RedisQueryHandler::login_accepted_messages()) &&
+      !client_pipe_->read().empty() &&
+      environment_.reply_gate.await_safe_to_reply(term_, is_ended_)) {
+    (void)client_pipe_->write(pgwire::MessageBuilder().add_bytes("I").to_message('Z'));
   }
-  primary_->outbox.resume();
+  primary_services_->outbox.resume();
   return is_paused ? MaybeError()
-                   : cannot_connect_now("commands of at_commit are waiting for their shards");
+                   : cannot_connect_error("commands of at_commit are waiting for their shards");
 }
 
 // Logs a client in, and serves it until it disconnects. For the database `keys`, PostgreSQL only
@@ -338,7 +346,7 @@ inline Session::MaybeError Session::pause_outbox() {
 inline Session::MaybeError Session::serve_client() {
   const std::string user = first_packet_.parameters["user"].substr(0, 63);
   const std::string database = first_packet_.parameters["database"].substr(0, 63);
-  MaybeError fatal_error = route_ == Route::kTunnel ? std::nullopt : check_startup_parameters();
+  MaybeError fatal_error = route_ == Route::kTunnel ? std::nullopt : prepare_startup_parameters();
   if (!fatal_error) fatal_error = log_in();
   if (fatal_error) login_error_ = fatal_error->text;
   const std::string address = connection_.host + ":" + std::to_string(connection_.port);
@@ -350,15 +358,16 @@ inline Session::MaybeError Session::serve_client() {
   if (is_tcp_client()) {
     environment_.logger.info(
         "an SQL client has logged in",
-        {{"address", address}, {"user", user}, {"database", database}, {"pid", pid_}});
+        {{"address", address}, {"user", user}, {"database", database}, {"pid", backend_pid_}});
   }
-  set_deadline(0);
-  if (!uses_keys_database_) return relay();
+  set_disconnect_deadline(0);
+  if (!uses_keys_database_) return relay_until_closed();
   const auto is_allowed = [this] {
-    const Result<Logins::Rights> rights = environment_.logins.rights_of(pid_);
+    const Result<LoginAuthorizer::SessionRights> rights =
+        environment_.login_authorizer.rights_of(backend_pid_);
     return !is_ended_ && rights && rights->may_use_keys;
   };
-  key_queries(nullptr, is_allowed).serve(*client_, unprocessed_input_);
+  make_redis_query_handler(nullptr, is_allowed).serve_client(*client_pipe_, unprocessed_input_);
   return std::nullopt;
 }
 
@@ -366,22 +375,23 @@ inline Session::MaybeError Session::serve_client() {
 // encryption and then TLS. Bytes that directly follow an encryption request are refused, because
 // they are not encrypted.
 inline Session::MaybeError Session::read_first_packet() {
-  Refusal invalid_packet_error{"08P01",
-                               "this is not the first packet of a PostgreSQL client. This port is "
-                               "for SQL; Redis clients use node.client_addr"};
-  constexpr char kTlsHandshake = 0x16;  // first byte of a client with sslnegotiation=direct
+  FatalError invalid_packet_error{
+      "08P01",
+      "this is not the first packet of a PostgreSQL client. This port is "
+      "for SQL; Redis clients use node.client_addr"};
+  constexpr char kTlsHandshakeByte = 0x16;  // first byte of a client with sslnegotiation=direct
   bool has_tls = false;
   for (int requests = 0;;) {
     if (requests == 0 && !has_tls && connection_.tls &&
-        unprocessed_input_.starts_with(kTlsHandshake)) {
-      client_ = std::make_shared<TlsPipe>(client_, connection_.tls,
-                                          std::exchange(unprocessed_input_, {}));
+        unprocessed_input_.starts_with(kTlsHandshakeByte)) {
+      client_pipe_ = std::make_shared<TlsPipe>(client_pipe_, connection_.tls,
+                                               std::exchange(unprocessed_input_, {}));
       has_tls = true;
     }
-    first_packet_ = pgwire::first_packet(unprocessed_input_);
+    first_packet_ = pgwire::parse_first_packet(unprocessed_input_);
     if (first_packet_.kind == Kind::kInvalid) return invalid_packet_error;
     if (first_packet_.kind == Kind::kIncomplete) {
-      const std::string_view bytes = client_->read();
+      const std::string_view bytes = client_pipe_->read();
       if (bytes.empty()) return std::nullopt;
       unprocessed_input_ += bytes;
       continue;
@@ -390,85 +400,88 @@ inline Session::MaybeError Session::read_first_packet() {
     if (first_packet_.kind != Kind::kTls && first_packet_.kind != Kind::kGss) break;
     if (!unprocessed_input_.empty() || has_tls || ++requests > 2) return invalid_packet_error;
     has_tls = first_packet_.kind == Kind::kTls && connection_.tls != nullptr;
-    (void)client_->write(has_tls ? "S" : "N");
-    if (has_tls) client_ = std::make_shared<TlsPipe>(client_, connection_.tls);
+    (void)client_pipe_->write(has_tls ? "S" : "N");
+    if (has_tls) client_pipe_ = std::make_shared<TlsPipe>(client_pipe_, connection_.tls);
   }
   const bool needs_tls =
       is_tcp_client() && environment_.config.sql.tls == Config::SqlTls::kRequired;
   if (!needs_tls || has_tls || first_packet_.kind == Kind::kCancel) return std::nullopt;
-  return Refusal{"28000",
-                 "this node takes only connections with TLS (sql.tls): use sslmode=require"};
+  return FatalError{"28000",
+                    "this node takes only connections with TLS (sql.tls): use sslmode=require"};
 }
 
-inline Session::MaybeError Session::connect() {
+inline Session::MaybeError Session::connect_to_server() {
   const bool is_replica_port = connection_.endpoint_kind == EndpointKind::kReplicaPort;
   const auto choose_route = [&](const Status& now) {
-    const bool is_open = caller_ == Caller::kNode ? now.has_primary() || now.has_clone_source()
-                                                  : now.admits_clients();
+    const bool is_open = client_kind_ == ClientKind::kNode
+                             ? now.has_primary() || now.has_clone_source()
+                             : now.is_accepting_clients();
     const bool is_old =
         connection_.endpoint_kind == EndpointKind::kTunnel && now.view.term != connection_.term;
-    if (is_old || (is_tcp_client() && environment_.keys.access() == sql::Keys::Access::kUnknown))
+    if (is_old || (is_tcp_client() &&
+                   environment_.keys.access_mode() == sql::RedisBridge::AccessMode::kUnknown))
       return Route::kNone;
     if (is_open && now.view.leader == now.view.self)
       return now.has_primary() ? Route::kPrimary : Route::kCloneSource;
     if (is_replica_port) {
       const bool has_replica =
           now.own_report().state == sql::State::kReplica && now.view.log.is_established;
-      return has_replica && !now.view.leads ? Route::kReplica : Route::kNone;
+      return has_replica && !now.view.is_ready_leader ? Route::kReplica : Route::kNone;
     }
     return is_open && connection_.endpoint_kind != EndpointKind::kTunnel ? Route::kTunnel
                                                                          : Route::kNone;
   };
   const auto is_stopping = [this] { return is_tcp_client() && environment_.is_stopping; };
   const SharedStatus::Snapshot now =
-      environment_.status.await(kServerWaitTimeout, [&](const Status& status) {
+      environment_.status.wait_until(kServerWaitTimeout, [&](const Status& status) {
         const bool is_old = connection_.endpoint_kind == EndpointKind::kTunnel &&
                             status.view.term > connection_.term;
         return choose_route(status) != Route::kNone || is_old || is_stopping();
       });
-  if (is_stopping()) return Refusal{"57P03", "this node is stopping: connect to another one"};
+  if (is_stopping()) return FatalError{"57P03", "this node is stopping: connect to another one"};
   const Route route = choose_route(*now);
   if (route == Route::kNone) {
     const std::string why =
         is_replica_port ? "this node's server is " + std::string(name_of(now->own_report().state))
                         : now->why_not_serving();
-    return cannot_connect_now(why.empty() ? "this node is starting, or the primary has just changed"
-                                          : why);
+    return cannot_connect_error(
+        why.empty() ? "this node is starting, or the primary has just changed" : why);
   }
-  if (is_tcp_client() && environment_.keys.access() != sql::Keys::Access::kOpen)
-    caller_ = Caller::kClient;
+  if (is_tcp_client() && environment_.keys.access_mode() != sql::RedisBridge::AccessMode::kOpen)
+    client_kind_ = ClientKind::kClient;
   std::shared_ptr<Pipe> server;
   if (route == Route::kTunnel) {
-    server = environment_.tunnels.open(now->view.leader, now->view.term, caller_, connection_.host);
+    server =
+        environment_.tunnels.open(now->view.leader, now->view.term, client_kind_, connection_.host);
   } else {
-    auto socket = environment_.home.connect(postgres::Port::kServer);
-    if (!socket) return Refusal{"57P03", socket.error().text};
+    auto socket = environment_.home.connect(postgres::Port::kLocalServer);
+    if (!socket) return FatalError{"57P03", socket.error().text};
     server = *std::move(socket);
   }
   const std::lock_guard lock(mutex_);
   route_ = route;
   term_ = now->view.term;
-  server_ = std::move(server);
-  if (route == Route::kPrimary) primary_ = now->primary;
-  return is_ended_
-             ? MaybeError(cannot_connect_now("this node is stopping, or has too many connections"))
-             : std::nullopt;
+  server_pipe_ = std::move(server);
+  if (route == Route::kPrimary) primary_services_ = now->primary_services;
+  return is_ended_ ? MaybeError(
+                         cannot_connect_error("this node is stopping, or has too many connections"))
+                   : std::nullopt;
 }
 
 // Checks and adjusts the client's startup parameters. While no user has a password, a local client
 // may use any user name. If that client asks for the database named after its user (the default),
 // and no such database exists, it is connected to the database "app".
-inline Session::MaybeError Session::check_startup_parameters() {
+inline Session::MaybeError Session::prepare_startup_parameters() {
   pgwire::Parameters& parameters = first_packet_.parameters;
   const std::string user = parameters["user"];
-  if (user == postgres::kAdmin || user == postgres::kLocalUser) {
-    return Refusal{
+  if (user == postgres::kSuperuserName || user == postgres::kLocalUser) {
+    return FatalError{
         "28000", "the user " + user + " is for Seshat itself; `seshat sql user NAME` makes others"};
   }
   // Refuse replication clients: they would take slots that nodes need to clone the database.
   if (parameters.contains("replication")) {
-    return Refusal{"0A000",
-                   "connections for replication are for Seshat itself; see `seshat backup`"};
+    return FatalError{"0A000",
+                      "connections for replication are for Seshat itself; see `seshat backup`"};
   }
   // Override post_auth_delay: during that delay, a backend holds its connection slot even if its
   // client has left. Parameters are sent in sorted order, so this lower-case name overrides any
@@ -478,77 +491,80 @@ inline Session::MaybeError Session::check_startup_parameters() {
   if (connection_.endpoint_kind == EndpointKind::kReplicaPort && route_ == Route::kPrimary) {
     parameters["default_transaction_read_only"] = "on";
   }
-  const Result<bool> has_passwords = environment_.logins.has_passwords(term_);
-  if (!has_passwords) return cannot_connect_now(has_passwords.error().text);
+  const Result<bool> has_passwords = environment_.login_authorizer.any_user_has_password(term_);
+  if (!has_passwords) return cannot_connect_error(has_passwords.error().text);
   if (*has_passwords) return std::nullopt;
-  if (caller_ != Caller::kLocalClient) {
-    return Refusal{"28000",
-                   "this client needs a password, but no SQL user has one yet: run `seshat "
-                   "sql user NAME` on a node"};
+  if (client_kind_ != ClientKind::kLocalClient) {
+    return FatalError{"28000",
+                      "this client needs a password, but no SQL user has one yet: run `seshat "
+                      "sql user NAME` on a node"};
   }
   if (parameters["database"] == user) {
-    const Result<bool> exists = environment_.logins.has_database(user);
-    if (exists && !*exists) parameters["database"] = postgres::kFirstDatabase;
+    const Result<bool> exists = environment_.login_authorizer.has_database(user);
+    if (exists && !*exists) parameters["database"] = postgres::kDefaultDatabase;
   }
   parameters["user"] = postgres::kLocalUser;
   return std::nullopt;
 }
 
 // Forwards a cancel request. There is no reply; the client waits until the connection is closed.
-inline Session::MaybeError Session::cancel() {
-  if (server_->write(pgwire::cancel(first_packet_.cancel_key))) (void)server_->read();
+inline Session::MaybeError Session::forward_cancel_request() {
+  if (server_pipe_->write(pgwire::encode_cancel_request(first_packet_.cancel_key)))
+    (void)server_pipe_->read();
   return std::nullopt;
 }
 
 // Relays the authentication between the client and PostgreSQL. Only the client's responses to
 // authentication requests are forwarded, so no query runs before authorize().
 inline Session::MaybeError Session::log_in() {
-  const std::shared_ptr<Pipe> first_server = server_;
-  postgres::PgMessageReader server_messages(*first_server, kMaxLoginBytes);
-  postgres::PgMessageReader client_messages(*client_, kMaxLoginBytes,
+  const std::shared_ptr<Pipe> first_server = server_pipe_;
+  postgres::PgMessageReader server_messages(*first_server, kMaxLoginMessageBytes);
+  postgres::PgMessageReader client_messages(*client_pipe_, kMaxLoginMessageBytes,
                                             std::exchange(unprocessed_input_, {}));
   const bool needs_password =
       route_ != Route::kTunnel && first_packet_.parameters["user"] != postgres::kLocalUser;
-  (void)server_->write(pgwire::startup(first_packet_.parameters, first_packet_.version));
+  (void)server_pipe_->write(
+      pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version));
   std::string unsent;
   std::size_t greeting_at = 0;  // offset in `unsent` of the messages after AuthenticationOk
 
   bool has_password = false;
   while (server_messages.type() != 'Z') {
-    if (!server_messages.next()) return cannot_connect_now("the primary is changing");
-    const std::uint64_t number = pgwire::Reader(server_messages.body()).number(4);
-    if (server_messages.type() == 'K') pid_ = number;
-    unsent += server_messages.bytes();
+    if (!server_messages.read_next()) return cannot_connect_error("the primary is changing");
+    const std::uint64_t number = pgwire::Reader(server_messages.body()).read_integer(4);
+    if (server_messages.type() == 'K') backend_pid_ = number;
+    unsent += server_messages.encoded_message();
     if (server_messages.type() == 'E') {
-      login_error_ = pgwire::field_of(server_messages.body(), 'M');
-      if (pgwire::field_of(server_messages.body(), 'C') == "57P01")
-        return cannot_connect_now("the primary is changing");
-      (void)client_->write(unsent);
+      login_error_ = pgwire::find_error_field(server_messages.body(), 'M');
+      if (pgwire::find_error_field(server_messages.body(), 'C') == "57P01")
+        return cannot_connect_error("the primary is changing");
+      (void)client_pipe_->write(unsent);
       return std::nullopt;
     }
     if (server_messages.type() == 'R' && number == 0) {
       if (needs_password && !has_password)
-        return Refusal{"28000", "this role is for Seshat itself"};
+        return FatalError{"28000", "this role is for Seshat itself"};
       greeting_at = unsent.size();
     }
     if (server_messages.type() != 'R' || (number != 10 && number != 11))
       continue;  // only the SCRAM authentication requests (codes 10 and 11) need a response
     has_password = true;
-    if (!client_->write(std::exchange(unsent, {})) || !client_messages.next()) return std::nullopt;
-    (void)server_->write(client_messages.bytes());
+    if (!client_pipe_->write(std::exchange(unsent, {})) || !client_messages.read_next())
+      return std::nullopt;
+    (void)server_pipe_->write(client_messages.encoded_message());
   }
   if (MaybeError fatal_error = authorize()) return fatal_error;
-  std::string_view rest = server_messages.unread();
+  std::string_view rest = server_messages.unread_bytes();
   if (!rights_.stand_in_role.empty()) {
     unsent.resize(greeting_at);
     rest = {};
     if (MaybeError fatal_error = reconnect_as_stand_in_role(unsent)) return fatal_error;
   }
-  unprocessed_input_ = client_messages.unread();
+  unprocessed_input_ = client_messages.unread_bytes();
   is_passwordless_login_ = is_tcp_client() && !has_password;
   has_logged_in_ = true;
 
-  if (!client_->write(unsent) || !may_forward_replies(rest) || !client_->write(rest))
+  if (!client_pipe_->write(unsent) || !await_replies_approved(rest) || !client_pipe_->write(rest))
     has_logged_in_ = false;
   return std::nullopt;
 }
@@ -557,92 +573,94 @@ inline Session::MaybeError Session::log_in() {
 // the database's owner (sql/server/logins.hpp). Appends the server's startup messages to
 // `greeting`.
 inline Session::MaybeError Session::reconnect_as_stand_in_role(std::string& greeting) {
-  const Result<void> prepared = environment_.logins.ensure_stand_in_role(rights_);
+  const Result<void> prepared = environment_.login_authorizer.ensure_stand_in_role(rights_);
   const auto socket =
-      prepared ? environment_.home.connect(postgres::Port::kServer) : prepared.error();
-  if (!socket) return Refusal{"57P03", socket.error().text};
+      prepared ? environment_.home.connect(postgres::Port::kLocalServer) : prepared.error();
+  if (!socket) return FatalError{"57P03", socket.error().text};
   {
     const std::lock_guard lock(mutex_);
-    if (is_ended_) return cannot_connect_now("the primary is changing");
-    server_ = *socket;
+    if (is_ended_) return cannot_connect_error("the primary is changing");
+    server_pipe_ = *socket;
   }
   pgwire::Parameters parameters = first_packet_.parameters;
   parameters["user"] = rights_.stand_in_role;
-  parameters.emplace("role", rights_.owner);
-  (void)server_->write(pgwire::startup(parameters, first_packet_.version));
-  for (postgres::PgMessageReader server_messages(*server_, kMaxLoginBytes);
-       server_messages.next();) {
+  parameters.emplace("role", rights_.database_owner);
+  (void)server_pipe_->write(pgwire::encode_startup_message(parameters, first_packet_.version));
+  for (postgres::PgMessageReader server_messages(*server_pipe_, kMaxLoginMessageBytes);
+       server_messages.read_next();) {
     const char type = server_messages.type();
     if (type == 'E')
-      return Refusal{"28000", std::string(pgwire::field_of(server_messages.body(), 'M'))};
-    if (type == 'K') pid_ = pgwire::Reader(server_messages.body()).number(4);
+      return FatalError{"28000",
+                        std::string(pgwire::find_error_field(server_messages.body(), 'M'))};
+    if (type == 'K') backend_pid_ = pgwire::Reader(server_messages.body()).read_integer(4);
     // Skip the authentication ('R') and protocol version ('v') messages, because the client gets
     // them from its original login.
-    if (type != 'R' && type != 'v') greeting += server_messages.bytes();
+    if (type != 'R' && type != 'v') greeting += server_messages.encoded_message();
     if (type == 'Z') return std::nullopt;
   }
-  return cannot_connect_now("the primary is changing");
+  return cannot_connect_error("the primary is changing");
 }
 
 inline Session::MaybeError Session::authorize() {
   // PostgreSQL truncates names to 63 bytes.
   const std::string user = first_packet_.parameters["user"].substr(0, 63);
-  const Result<Logins::Rights> rights = route_ == Route::kTunnel
-                                            ? Logins::Rights{.is_managed = true}
-                                            : environment_.logins.rights_of(pid_);
-  if (!rights) return cannot_connect_now(rights.error().text);
-  if (!environment_.logins.acquire_connection(user, rights->is_managed))
-    return Refusal{"53300", "this node has too many SQL connections (sql.max_connections)"};
-  connection_slot_user_ = user;
+  const Result<LoginAuthorizer::SessionRights> rights =
+      route_ == Route::kTunnel ? LoginAuthorizer::SessionRights{.is_managed_role = true}
+                               : environment_.login_authorizer.rights_of(backend_pid_);
+  if (!rights) return cannot_connect_error(rights.error().text);
+  if (!environment_.login_authorizer.try_acquire_client_slot(user, rights->is_managed_role))
+    return FatalError{"53300", "this node has too many SQL connections (sql.max_connections)"};
+  user_holding_slot_ = user;
   rights_ = *rights;
   if (route_ == Route::kTunnel) return std::nullopt;  // the leader has done the checks below
-  if (!rights->is_admitted)
-    return Refusal{"28000", "the maker of the role " + user + " is locked or gone"};
-  if (route_ == Route::kReplica && environment_.resource_guard.is_banned(user))
-    return Refusal{"53200",
-                   "this replica refuses " + user +
-                       " for ten minutes, because its advisory locks have filled the lock table"};
+  if (!rights->may_stay_connected)
+    return FatalError{"28000", "the maker of the role " + user + " is locked or gone"};
+  if (route_ == Route::kReplica && environment_.session_watchdog.is_banned(user))
+    return FatalError{
+        "53200", "this replica refuses " + user +
+                     " for ten minutes, because its advisory locks have filled the lock table"};
   if (uses_keys_database_ && !rights->may_use_keys)
-    return Refusal{"42501", "permission denied for the keys: see `seshat sql keys`"};
+    return FatalError{"42501", "permission denied for the keys: see `seshat sql keys`"};
   if (!rights->may_connect) {
-    return Refusal{"42501",
-                   "permission denied for this database: its owner must GRANT CONNECT to " + user +
-                       " by name"};
+    return FatalError{
+        "42501", "permission denied for this database: its owner must GRANT CONNECT to " + user +
+                     " by name"};
   }
-  if (!primary_) return std::nullopt;
-  database_ = rights->database;
-  Result<void> ready = primary_->outbox.scan(database_);
-  if (ready && !primary_->is_accepted(database_))
-    ready = accept_new_databases("oid = " + std::to_string(database_));
-  return ready ? MaybeError() : cannot_connect_now(ready.error().text);
+  if (!primary_services_) return std::nullopt;
+  database_oid_ = rights->database_oid;
+  Result<void> ready = primary_services_->outbox.scan_for_pending_commands(database_oid_);
+  if (ready && !primary_services_->is_database_accepted(database_oid_))
+    ready = accept_new_databases("oid = " + std::to_string(database_oid_));
+  return ready ? MaybeError() : cannot_connect_error(ready.error().text);
 }
 
 // Returns whether request bytes may be forwarded at once. Requests with the word "database" must
 // wait until the Outbox has scanned all databases, because no database may be dropped or copied
 // before that. Searching the text suffices, because DROP and CREATE DATABASE can't run inside a
 // function.
-inline bool Session::may_forward_request_now(std::string_view bytes) {
-  has_sent_terminate_ = bytes.ends_with(pgwire::Body().message('X'));
+inline bool Session::can_forward_request_now(std::string_view bytes) {
+  has_sent_terminate_ = bytes.ends_with(pgwire::MessageBuilder().to_message('X'));
   constexpr std::string_view kDatabaseKeyword = "database";
-  if (!primary_ || primary_->outbox.is_initial_scan_done()) return true;
+  if (!primary_services_ || primary_services_->outbox.is_initial_scan_done()) return true;
   const std::string text = previous_request_tail_ + to_lower(bytes);
   previous_request_tail_ =
       text.substr(text.size() - std::min(text.size(), kDatabaseKeyword.size()));
   return text.find(kDatabaseKeyword) == std::string::npos;
 }
 
-inline Session::MaybeError Session::relay() {
-  Relay relay(environment_.relay_loops.next(), *client_, *server_,
-              {std::bind_front(&Session::may_forward_request_now, this),
-               [this](std::string_view&) { return primary_->outbox.await_scan(); }},
-              {std::bind_front(&Session::may_forward_replies_now, this),
-               std::bind_front(&Session::may_forward_replies, this)});
+inline Session::MaybeError Session::relay_until_closed() {
+  Relay relay(
+      environment_.relay_loops.next_loop(), *client_pipe_, *server_pipe_,
+      {std::bind_front(&Session::can_forward_request_now, this),
+       [this](std::string_view&) { return primary_services_->outbox.await_initial_scan(); }},
+      {std::bind_front(&Session::try_approve_replies, this),
+       std::bind_front(&Session::await_replies_approved, this)});
   relay.run(unprocessed_input_, [this] {
-    if (may_send_error_ && (is_ended_ || !has_sent_terminate_)) {
-      const Refusal last = final_error_.value_or(lost_server_error());
-      (void)client_->write(pgwire::error("FATAL", last.code, last.text));
+    if (can_send_error_ && (is_ended_ || !has_sent_terminate_)) {
+      const FatalError last = final_error_.value_or(lost_server_error());
+      (void)client_pipe_->write(pgwire::encode_error_or_notice("FATAL", last.code, last.text));
     }
-    client_->finish();
+    client_pipe_->half_close();
     abort();
   });
   return std::nullopt;
@@ -650,11 +668,11 @@ inline Session::MaybeError Session::relay() {
 
 // Classifies a message from PostgreSQL. Returns ReplyKind::kCommit for any message after which a
 // transaction may have committed.
-inline Session::ReplyKind Session::kind_of(const pgwire::Scanner& reply) {
+inline Session::ReplyKind Session::classify_reply(const pgwire::MessageScanner& reply) {
   const char type = reply.type();
-  if (type == 'E' && pgwire::field_of(reply.body(), 'C') == "25006")
+  if (type == 'E' && pgwire::find_error_field(reply.body(), 'C') == "25006")
     return ReplyKind::kReadOnlyError;
-  const std::string_view tag = type == 'C' ? pgwire::Reader(reply.body()).text() : "";
+  const std::string_view tag = type == 'C' ? pgwire::Reader(reply.body()).read_cstring() : "";
   if (tag == "CREATE DATABASE") return ReplyKind::kNewDatabase;
   if (tag == "COMMIT PREPARED") return ReplyKind::kPreparedCommit;
   return (type == 'Z' && reply.body() == "I") || tag.starts_with("COMMIT") ? ReplyKind::kCommit
@@ -663,19 +681,22 @@ inline Session::ReplyKind Session::kind_of(const pgwire::Scanner& reply) {
 
 // Returns whether reply bytes may be forwarded without waiting. Returns false if `bytes` is
 // large, because scanning it would delay the other clients of the event loop.
-inline bool Session::may_forward_replies_now(std::string_view bytes) {
+inline bool Session::try_approve_replies(std::string_view bytes) {
   if (bytes.size() >= Relay::kLargeReadBytes) return false;
-  pgwire::Scanner replies = reply_scanner_;
+  pgwire::MessageScanner replies = reply_scanner_;
   while (!bytes.empty()) {
-    const ReplyKind kind =
-        replies.next(bytes) && database_ != 0 ? kind_of(replies) : ReplyKind::kOther;
+    const ReplyKind kind = replies.read_next_message(bytes) && database_oid_ != 0
+                               ? classify_reply(replies)
+                               : ReplyKind::kOther;
     if (kind == ReplyKind::kOther) continue;
-    if (kind != ReplyKind::kCommit || !primary_->outbox.has_nothing_to_await(database_, pid_))
+    if (kind != ReplyKind::kCommit ||
+        !primary_services_->outbox.has_nothing_to_await(database_oid_, backend_pid_))
       return false;
   }
-  if (primary_ && (is_ended_ || !environment_.gate.may_reply_now(term_))) return false;
+  if (primary_services_ && (is_ended_ || !environment_.reply_gate.is_safe_to_reply(term_)))
+    return false;
   reply_scanner_ = std::move(replies);
-  note_forwarded_replies();
+  update_can_send_error();
   return true;
 }
 
@@ -684,37 +705,37 @@ inline bool Session::may_forward_replies_now(std::string_view bytes) {
 // if the message must not be sent.
 inline std::optional<std::string> Session::prepare_to_forward_reply() {
   const auto notice = [](std::string_view code, const std::string& text) {
-    return text.empty() ? text : pgwire::error("WARNING", code, text);
+    return text.empty() ? text : pgwire::encode_error_or_notice("WARNING", code, text);
   };
-  const ReplyKind kind = kind_of(reply_scanner_);
+  const ReplyKind kind = classify_reply(reply_scanner_);
   if (kind == ReplyKind::kReadOnlyError) {
-    const std::string why = environment_.status.now()->own_report().problem;
+    const std::string why = environment_.status.current()->own_report().problem;
     return notice("53100", why.starts_with("transactions are read-only") ? why : "");
   }
   if (kind == ReplyKind::kNewDatabase) {
     const Result<void> accepted =
         accept_new_databases("pg_has_role((SELECT usesysid FROM pg_stat_get_activity(" +
-                             std::to_string(pid_) + ")), datdba, 'MEMBER')");
+                             std::to_string(backend_pid_) + ")), datdba, 'MEMBER')");
     if (accepted) return "";
     final_error_ = {"22023", accepted.error().text};
     return std::nullopt;
   }
   if (kind == ReplyKind::kOther) return "";
-  const std::optional<std::string> warning =
-      primary_->outbox.await_commands(database_, kind == ReplyKind::kPreparedCommit ? 0 : pid_);
+  const std::optional<std::string> warning = primary_services_->outbox.await_commands(
+      database_oid_, kind == ReplyKind::kPreparedCommit ? 0 : backend_pid_);
   return warning ? std::optional(notice("01000", *warning)) : std::nullopt;
 }
 
 // Waits until the reply `bytes` may be forwarded, and inserts Seshat's warnings into them.
 // Returns false if the bytes must never be sent. A warning goes before the message that caused
 // it, or after that message if its beginning was already sent.
-inline bool Session::may_forward_replies(std::string_view& bytes) {
+inline bool Session::await_replies_approved(std::string_view& bytes) {
   replies_with_notices_.clear();
   std::size_t copied = 0;  // how much of `bytes` was copied to `replies_with_notices_`
   for (std::string_view rest = bytes; !rest.empty();) {
     const bool begins_here = reply_scanner_.is_between_messages();
     const std::size_t begin = bytes.size() - rest.size();
-    if (!reply_scanner_.next(rest) || database_ == 0) continue;
+    if (!reply_scanner_.read_next_message(rest) || database_oid_ == 0) continue;
     const std::optional<std::string> notice = prepare_to_forward_reply();
     if (!notice) {
       is_ended_ = true;
@@ -725,15 +746,15 @@ inline bool Session::may_forward_replies(std::string_view& bytes) {
     replies_with_notices_.append(bytes.substr(copied, place - copied)).append(*notice);
     copied = place;
   }
-  ReplyGate& gate = environment_.gate;
-  if (primary_ && !bytes.empty() &&
-      !(caller_ == Caller::kNode ? gate.still_leads(term_, is_ended_)
-                                 : gate.may_reply(term_, is_ended_))) {
+  ReplyGate& gate = environment_.reply_gate;
+  if (primary_services_ && !bytes.empty() &&
+      !(client_kind_ == ClientKind::kNode ? gate.confirm_leadership(term_, is_ended_)
+                                          : gate.await_safe_to_reply(term_, is_ended_))) {
     is_ended_ = true;
     return false;
   }
   if (!replies_with_notices_.empty()) bytes = replies_with_notices_.append(bytes.substr(copied));
-  note_forwarded_replies();
+  update_can_send_error();
   return true;
 }
 

@@ -44,11 +44,11 @@ class Sessions {
   using EndpointKind = Session::EndpointKind;
 
   Sessions(const Session::Environment& environment, std::shared_ptr<const tls::Context> tls)
-      : environment_(environment), tls_(std::move(tls)) {
-    const std::size_t files = file_shares(environment.config).sql;
+      : environment_(environment), tls_context_(std::move(tls)) {
+    const std::size_t files = open_file_budget(environment.config).sql;
     max_client_sessions_ =
         std::min<std::size_t>(environment.config.sql.max_connections + postgres::kSpareConnections +
-                                  postgres::kLoginConnections,
+                                  postgres::kConnectionsForLogins,
                               std::max<std::size_t>(files * 2 / 5, 4));
   }
   ~Sessions() {
@@ -69,19 +69,19 @@ class Sessions {
 
   // Starts a session for a new connection, or refuses it if there are too many. Seshat's own
   // connections do not count towards the limit.
-  void add(Session::NewConnection connection);
-  // Removes ended sessions, and calls Session::check() on the others. Call it for each new status.
-  void check(const Status& now) {
+  void start_session(Session::NewConnection connection);
+  // Removes ended sessions, and calls Session::close_stale_sessions() on the others. Call it for each new status.
+  void close_stale_sessions(const Status& now) {
     const std::lock_guard lock(mutex_);
     remove_ended_sessions();
-    for (const auto& [id, running] : running_sessions_) running.session->check(now);
+    for (const auto& [id, running] : running_sessions_) running.session->close_if_stale(now);
   }
-  void set_tls(std::shared_ptr<const tls::Context> tls) {
+  void set_tls_context(std::shared_ptr<const tls::Context> tls) {
     const std::lock_guard lock(mutex_);
-    tls_ = std::move(tls);
+    tls_context_ = std::move(tls);
   }
   // Returns the number of client connections, including those that other nodes forward to this one.
-  [[nodiscard]] std::size_t count() const { return client_session_count_; }
+  [[nodiscard]] std::size_t client_session_count() const { return client_session_count_; }
 
   // Returns whether any client is connected to this node's PostgreSQL standby.
   [[nodiscard]] bool has_replica_clients() {
@@ -100,17 +100,17 @@ class Sessions {
   };
 
   // Listens on the TCP address `addr`. `key` is the name of its setting, for the error message.
-  [[nodiscard]] Result<void> listen_on(const std::string& addr, const std::string& key,
-                                       EndpointKind endpoint_kind);
+  [[nodiscard]] Result<void> listen_on_tcp(const std::string& addr, const std::string& key,
+                                           EndpointKind endpoint_kind);
   void accept_client(Acceptors::Socket& socket, EndpointKind endpoint_kind);
   // Enables TCP keepalive on `socket`.
-  void keep_alive(Acceptors::Socket& socket) const;
+  void enable_tcp_keepalive(Acceptors::Socket& socket) const;
   // The next two functions require that `mutex_` is held.
   void remove_ended_sessions();
   [[nodiscard]] bool make_room_for_client();
 
   [[nodiscard]] static std::string host_of(const Acceptors::Protocol::endpoint& address) {
-    const std::string host = Acceptors::as_tcp(address).address().to_string();
+    const std::string host = Acceptors::to_tcp_endpoint(address).address().to_string();
     return host.starts_with("::ffff:") ? host.substr(7) : host;
   }
   // Moves the file descriptor of an accepted socket into a new postgres::Socket.
@@ -126,7 +126,7 @@ class Sessions {
   std::atomic<bool> is_closed_{false};
 
   std::mutex mutex_;  // guards writes to the members below
-  std::shared_ptr<const tls::Context> tls_;
+  std::shared_ptr<const tls::Context> tls_context_;
   std::map<std::uint64_t, RunningSession> running_sessions_;
   std::uint64_t next_id_ = 0;
   std::atomic<std::size_t> client_session_count_{0};
@@ -140,20 +140,21 @@ class Sessions {
 inline Result<void> Sessions::listen() {
   using postgres::Port;
   const Config::Sql& config = environment_.config.sql;
-  Result<void> listen_result = listen_on(config.addr, "sql.addr", EndpointKind::kPort);
+  Result<void> listen_result = listen_on_tcp(config.addr, "sql.addr", EndpointKind::kPrimaryPort);
   if (listen_result && !config.replica_addr.empty()) {
-    listen_result = listen_on(config.replica_addr, "sql.replica_addr", EndpointKind::kReplicaPort);
+    listen_result =
+        listen_on_tcp(config.replica_addr, "sql.replica_addr", EndpointKind::kReplicaPort);
   }
   if (!listen_result) return listen_result;
-  for (const Port port : {Port::kPrimary, Port::kKeys}) {
-    const std::string name = postgres::Home::socket(port);
-    const std::string path = environment_.home.path(name);
+  for (const Port port : {Port::kPrimary, Port::kRedisKeys}) {
+    const std::string name = postgres::PostgresHome::socket_file_name(port);
+    const std::string path = environment_.home.access_path(name);
     const auto endpoint_kind =
-        port == Port::kKeys ? EndpointKind::kKeysSocket : EndpointKind::kPrimarySocket;
-    const postgres::ActingAs owner = environment_.home.as_owner();
+        port == Port::kRedisKeys ? EndpointKind::kKeysSocket : EndpointKind::kPrimarySocket;
+    const postgres::ScopedFilesystemUser owner = environment_.home.impersonate_owner();
     listen_result =
         acceptors_.listen_unix(path, [this, endpoint_kind](int, Acceptors::Socket& socket) {
-          add({release_to_pipe(socket), endpoint_kind, Caller::kNode});
+          start_session({release_to_pipe(socket), endpoint_kind, ClientKind::kNode});
         });
     if (!listen_result) {
       return Error{"can't listen on " + path + " in node.data_dir: " + listen_result.error().text};
@@ -163,8 +164,8 @@ inline Result<void> Sessions::listen() {
   return {};
 }
 
-inline Result<void> Sessions::listen_on(const std::string& addr, const std::string& key,
-                                        EndpointKind endpoint_kind) {
+inline Result<void> Sessions::listen_on_tcp(const std::string& addr, const std::string& key,
+                                            EndpointKind endpoint_kind) {
   const HostPort address = split_address(addr).value_or(HostPort{});
   const Result<std::uint16_t> port =
       acceptors_.listen_tcp(address.host, std::to_string(address.port),
@@ -183,21 +184,21 @@ inline void Sessions::accept_client(Acceptors::Socket& socket, EndpointKind endp
   if (error) return;  // the client has disconnected
   const std::string own = host_of(socket.local_endpoint(error));
   socket.set_option(asio::ip::tcp::no_delay(true), error);
-  keep_alive(socket);
-  const std::uint16_t port = Acceptors::as_tcp(socket.remote_endpoint(error)).port();
+  enable_tcp_keepalive(socket);
+  const std::uint16_t port = Acceptors::to_tcp_endpoint(socket.remote_endpoint(error)).port();
   const bool is_local = host == own || (is_loopback_host(host) && is_loopback_host(own));
-  add({release_to_pipe(socket),
-       endpoint_kind,
-       is_local ? Caller::kLocalClient : Caller::kClient,
-       {},
-       {},
-       host,
-       port});
+  start_session({release_to_pipe(socket),
+                 endpoint_kind,
+                 is_local ? ClientKind::kLocalClient : ClientKind::kClient,
+                 {},
+                 {},
+                 host,
+                 port});
 }
 
 // Enables TCP keepalive as sql.settings specifies. By default, a client whose machine has vanished
 // is disconnected after two minutes, which releases its locks.
-inline void Sessions::keep_alive(Acceptors::Socket& socket) const {
+inline void Sessions::enable_tcp_keepalive(Acceptors::Socket& socket) const {
   asio::error_code ignored;
   socket.set_option(Acceptors::Socket::keep_alive(true), ignored);
   const auto given = config::parse_sql_settings(environment_.config.sql.settings);
@@ -222,14 +223,15 @@ inline void Sessions::keep_alive(Acceptors::Socket& socket) const {
 
 // Starts a session and its thread for a new connection, or refuses the connection. Refusing does
 // not block, because the error message fits in a new socket's send buffer.
-inline void Sessions::add(Session::NewConnection connection) {
+inline void Sessions::start_session(Session::NewConnection connection) {
   const std::string host = connection.host;
   const std::shared_ptr<postgres::Pipe> client = connection.client;
   const auto refuse = [&] {
     (void)client->write(
-        is_closed_ ? pgwire::error("FATAL", "57P03", "this node is stopping")
-                   : pgwire::error("FATAL", "53300",
-                                   "this node has too many SQL connections (sql.max_connections)"));
+        is_closed_ ? pgwire::encode_error_or_notice("FATAL", "57P03", "this node is stopping")
+                   : pgwire::encode_error_or_notice(
+                         "FATAL", "53300",
+                         "this node has too many SQL connections (sql.max_connections)"));
     client->close();
   };
   const std::lock_guard lock(mutex_);
@@ -237,7 +239,7 @@ inline void Sessions::add(Session::NewConnection connection) {
   if (is_closed_ || (is_external && !make_room_for_client())) return refuse();
   if (environment_.config.has_sql_tls() && is_external &&
       connection.endpoint_kind != EndpointKind::kTunnel)
-    connection.tls = tls_;
+    connection.tls = tls_context_;
   const std::uint64_t id = next_id_++;
   RunningSession& running = running_sessions_[id];
   running.session = std::make_unique<Session>(environment_, std::move(connection));
@@ -245,7 +247,7 @@ inline void Sessions::add(Session::NewConnection connection) {
     running.thread = std::thread([&running] {
       name_this_thread("seshat-sql");
       running.session->run();
-      running.session->release_connection();
+      running.session->release_client_slot();
       running.has_ended = true;
     });
   } catch (const std::system_error&) {

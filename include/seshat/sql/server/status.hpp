@@ -25,16 +25,16 @@ namespace seshat::sql_server {
 using sql::NodeId;
 using sql::Term;
 
-class Primary;
+class PrimaryServices;
 
 // A snapshot of what this node knows about the SQL group and the PostgreSQL servers of all nodes.
 struct Status {
-  sql::View view;
-  std::map<NodeId, sql::Report> reports;  // recent reports by node, including this node's
-  std::string bin;                        // directory of PostgreSQL's programs; empty: not found
-  std::uint64_t failures = 0;             // how often this node's PostgreSQL has failed
-  bool are_commits_blocked = false;       // commits are blocked until a majority has the database
-  std::shared_ptr<Primary> primary = {};  // null unless this node runs the primary
+  sql::GroupView view;
+  std::map<NodeId, sql::Report> reports;     // recent reports by node, including this node's
+  std::string postgres_bin_dir;              // directory of PostgreSQL's programs; empty: not found
+  std::uint64_t postgres_failure_count = 0;  // how often this node's PostgreSQL has failed
+  bool are_commits_blocked = false;  // commits are blocked until a majority has the database
+  std::shared_ptr<PrimaryServices> primary_services = {};  // null unless this node runs the primary
 
   [[nodiscard]] const sql::Report& report_of(NodeId node) const {
     static const sql::Report kNoReport;
@@ -46,7 +46,7 @@ struct Status {
     return view.term != Term{} && report_of(view.leader).primary_in == view.term;
   }
   // Returns whether a PostgreSQL primary runs and accepts client connections.
-  [[nodiscard]] bool admits_clients() const {
+  [[nodiscard]] bool is_accepting_clients() const {
     return has_primary() && report_of(view.leader).admits_clients;
   }
 
@@ -71,7 +71,7 @@ struct Status {
 
   // Returns why clients can't use SQL now, or "" if they can.
   [[nodiscard]] std::string why_not_serving() const {
-    if (admits_clients()) return {};
+    if (is_accepting_clients()) return {};
     if (view.self == NodeId{}) return "this node is starting";
     if (view.term == Term{}) return "SQL begins when all nodes run with sql.enabled = true";
     if (view.leader == NodeId{})
@@ -98,18 +98,18 @@ class SharedStatus {
     status_changed_.notify_all();
   }
   // Returns the most recently published status.
-  [[nodiscard]] Snapshot now() const {
+  [[nodiscard]] Snapshot current() const {
     const std::lock_guard lock(mutex_);
     return latest_status_;
   }
   // Waits up to `time` until the status satisfies `predicate`, and returns the latest status.
   template <class Predicate>
-  [[nodiscard]] Snapshot await(std::chrono::milliseconds time, Predicate predicate) const {
+  [[nodiscard]] Snapshot wait_until(std::chrono::milliseconds time, Predicate predicate) const {
     std::unique_lock lock(mutex_);
     status_changed_.wait_for(lock, time, [&] { return is_closed_ || predicate(*latest_status_); });
     return latest_status_;
   }
-  // Makes all current and future calls of await() return at once.
+  // Makes all current and future calls of wait_until() return at once.
   void close() {
     const std::lock_guard lock(mutex_);
     is_closed_ = true;

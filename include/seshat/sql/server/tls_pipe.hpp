@@ -37,26 +37,27 @@ class TlsPipe final : public postgres::Pipe {
       if (bytes.empty()) break;
       const std::lock_guard lock(mutex_);
       const bool was_established = session_.is_established();
-      (void)session_.open(bytes, plaintext_, end);
-      if (!was_established && !transport_->write(std::exchange(session_.output(), {}))) break;
+      (void)session_.decrypt(bytes, plaintext_, end);
+      if (!was_established && !transport_->write(std::exchange(session_.pending_output(), {})))
+        break;
     }
     return {plaintext_.data(), end};
   }
   [[nodiscard]] bool write(std::string_view bytes) override {
     std::string encrypted(bytes);
     std::unique_lock lock(mutex_);
-    if (!session_.is_established() || !session_.seal(encrypted)) return false;
+    if (!session_.is_established() || !session_.encrypt(encrypted)) return false;
     lock.unlock();
     return transport_->write(encrypted);
   }
   // Sends TLS close_notify, and ends writing. Without that alert, clients report a broken
   // connection.
-  void finish() override {
+  void half_close() override {
     std::unique_lock lock(mutex_);
     session_.close();
-    const std::string last = std::exchange(session_.output(), {});
+    const std::string last = std::exchange(session_.pending_output(), {});
     lock.unlock();
-    if (transport_->write(last)) transport_->finish();
+    if (transport_->write(last)) transport_->half_close();
   }
   void close() override { transport_->close(); }
 
@@ -66,7 +67,7 @@ class TlsPipe final : public postgres::Pipe {
     if (!bytes || bytes->empty()) return bytes;
     std::size_t end = 0;
     const std::lock_guard lock(mutex_);
-    (void)session_.open(*bytes, plaintext_, end);
+    (void)session_.decrypt(*bytes, plaintext_, end);
     if (end == 0) return std::nullopt;
     return std::string_view(plaintext_.data(), end);
   }
@@ -75,16 +76,16 @@ class TlsPipe final : public postgres::Pipe {
   [[nodiscard]] bool try_write(std::string_view& bytes) override {
     if (unsent_records_.empty()) {
       const std::lock_guard lock(mutex_);
-      if (!session_.seal(encrypted_records_.assign(bytes))) return false;
+      if (!session_.encrypt(encrypted_records_.assign(bytes))) return false;
       unsent_records_ = encrypted_records_;
     }
     if (!transport_->try_write(unsent_records_)) return false;
     if (unsent_records_.empty()) bytes = {};
     return true;
   }
-  void watch(postgres::PipeEvent what, postgres::PipeWatcher& watcher) override {
-    if (what == postgres::PipeEvent::kReadable && has_ended()) return watcher.pipe_is_ready(false);
-    transport_->watch(what, watcher);
+  void notify_when_ready(postgres::PipeEvent what, postgres::PipeWatcher& watcher) override {
+    if (what == postgres::PipeEvent::kReadable && has_ended()) return watcher.on_pipe_ready(false);
+    transport_->notify_when_ready(what, watcher);
   }
 
  private:

@@ -6,7 +6,7 @@
 // when one is missing, as a TCP connection would end.
 //
 // Bounds:  a writer waits while kWindowBytes are unread at the other end.
-// Threads: any. The event loop calls receive() and disconnected().
+// Threads: any. The event loop calls receive() and on_node_disconnected().
 #ifndef SESHAT_SQL_SERVER_TUNNELS_HPP
 #define SESHAT_SQL_SERVER_TUNNELS_HPP
 
@@ -33,7 +33,7 @@ using sql::NodeId;
 using sql::Term;
 
 // The kind of client on a connection. Nodes send each other these numbers: never change them.
-enum class Caller : std::uint8_t {
+enum class ClientKind : std::uint8_t {
   kClient = 0,
   kLocalClient = 1,  // a client on this machine; used only if Redis needs no password
   kNode = 2,         // Seshat itself, or a program that it runs
@@ -41,7 +41,7 @@ enum class Caller : std::uint8_t {
 
 // A message between the two ends of a tunnel. The values of Kind are part of the wire format: never
 // change them.
-struct Message {
+struct TunnelMessage {
   // kFinish ends only the sender's direction, like a TCP half-close. kClose ends both directions.
   enum class Kind : std::uint8_t { kOpen = 1, kData = 2, kFinish = 3, kClose = 4 };
 
@@ -53,7 +53,7 @@ struct Message {
   std::string bytes = {};
   Term term = {};  // in a kOpen message, the term in which the receiver leads
   // In a kOpen message, the kind of client that opens the tunnel.
-  Caller caller = Caller::kClient;
+  ClientKind caller = ClientKind::kClient;
 };
 
 // One end of an SQL connection that is forwarded to the leader over the peer network.
@@ -68,9 +68,9 @@ class Tunnel final : public postgres::Pipe {
       : group_(group), peer_(peer), id_(id), clock_(clock), last_receive_ms_(clock.now_ms()) {}
 
   // Asks the peer, which must lead in `term`, to open its end of the tunnel for a client at `host`.
-  void open(Term term, Caller caller, const std::string& host) {
+  void open(Term term, ClientKind caller, const std::string& host) {
     const std::lock_guard lock(mutex_);
-    send({.kind = Message::Kind::kOpen, .bytes = host, .term = term, .caller = caller});
+    send({.kind = TunnelMessage::Kind::kOpen, .bytes = host, .term = term, .caller = caller});
   }
 
   [[nodiscard]] std::string_view read() override {
@@ -88,9 +88,9 @@ class Tunnel final : public postgres::Pipe {
     return false;
   }
   // Half-closes the tunnel: tells the other end that no more bytes follow.
-  void finish() override {
+  void half_close() override {
     const std::lock_guard lock(mutex_);
-    send({Message::Kind::kFinish});
+    send({TunnelMessage::Kind::kFinish});
   }
   // Closes the tunnel. Bytes that have already arrived can still be read.
   void close() override {
@@ -102,45 +102,48 @@ class Tunnel final : public postgres::Pipe {
     const std::lock_guard lock(mutex_);
     if (!is_readable()) return std::nullopt;
     last_read_buffer_ = std::exchange(receive_buffer_, {});
-    read_bytes_ += last_read_buffer_.size();
-    if (read_bytes_ - reported_read_bytes_ >= kMaxPayloadBytes) send({Message::Kind::kData});
+    total_read_bytes_ += last_read_buffer_.size();
+    if (total_read_bytes_ - reported_read_bytes_ >= kMaxPayloadBytes)
+      send({TunnelMessage::Kind::kData});
     return last_read_buffer_;
   }
   [[nodiscard]] bool try_write(std::string_view& bytes) override {
     const std::lock_guard lock(mutex_);
     while (!bytes.empty() && !is_closed_ && is_writable()) {
       const std::string_view part = bytes.substr(0, kMaxPayloadBytes);
-      written_bytes_ += part.size();
-      send({.kind = Message::Kind::kData, .bytes = std::string(part)});
+      total_written_bytes_ += part.size();
+      send({.kind = TunnelMessage::Kind::kData, .bytes = std::string(part)});
       bytes.remove_prefix(part.size());
     }
     return !is_closed_;
   }
-  void watch(postgres::PipeEvent what, postgres::PipeWatcher& watcher) override {
+  void notify_when_ready(postgres::PipeEvent what, postgres::PipeWatcher& watcher) override {
     const std::lock_guard lock(mutex_);
     (what == postgres::PipeEvent::kReadable ? read_watcher_ : write_watcher_) = &watcher;
-    notify();
+    wake_readers_and_writers();
   }
 
   // Handles a message from the tunnel's other end. A close message or an unexpected message closes
   // the tunnel.
-  void receive(const Message& message) {
+  void receive(const TunnelMessage& message) {
     const std::lock_guard lock(mutex_);
-    if (!can_accept(message) || message.kind == Message::Kind::kClose) return close_locked();
+    if (!can_accept_message(message) || message.kind == TunnelMessage::Kind::kClose)
+      return close_locked();
     accept_message(message);
   }
   // Handles `message` on the calling thread, bypassing the event loop. Returns false, and does
   // nothing, unless the tunnel can accept it as the next data message. For a small payload, this
   // thread also runs the tunnel's reader, which saves a thread wake-up.
-  [[nodiscard]] bool receive_early(const Message& message) {
-    constexpr std::size_t kSmallBytes = 8 << 10;
+  [[nodiscard]] bool try_receive_early(const TunnelMessage& message) {
+    constexpr std::size_t kMaxInlineBytes = 8 << 10;
     std::unique_lock lock(mutex_);
-    if (!can_accept(message) || message.kind != Message::Kind::kData || message.bytes.empty())
+    if (!can_accept_message(message) || message.kind != TunnelMessage::Kind::kData ||
+        message.bytes.empty())
       return false;
     postgres::PipeWatcher* reader = std::exchange(read_watcher_, nullptr);
     accept_message(message);
     lock.unlock();
-    if (reader != nullptr) reader->pipe_is_ready(message.bytes.size() <= kSmallBytes);
+    if (reader != nullptr) reader->on_pipe_ready(message.bytes.size() <= kMaxInlineBytes);
     return true;
   }
   // Closes the tunnel if the peer has timed out. On an idle tunnel it sends a ping, whose sequence
@@ -149,7 +152,7 @@ class Tunnel final : public postgres::Pipe {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = clock_.now_ms();
     if (now_ms - last_receive_ms_ > kPeerTimeoutMs) close_locked();
-    if (now_ms - last_send_ms_ >= kPingIntervalMs) send({Message::Kind::kData});
+    if (now_ms - last_send_ms_ >= kPingIntervalMs) send({TunnelMessage::Kind::kData});
     return !is_closed_;
   }
 
@@ -161,41 +164,41 @@ class Tunnel final : public postgres::Pipe {
     return !receive_buffer_.empty() || has_peer_finished_writing_ || is_closed_;
   }
   [[nodiscard]] bool is_writable() const {
-    return is_closed_ || written_bytes_ + kMaxPayloadBytes - peer_read_bytes_ <= kWindowBytes;
+    return is_closed_ || total_written_bytes_ + kMaxPayloadBytes - peer_read_bytes_ <= kWindowBytes;
   }
-  [[nodiscard]] bool can_accept(const Message& message) const {
-    return !is_closed_ && message.number == next_receive_number_ &&
+  [[nodiscard]] bool can_accept_message(const TunnelMessage& message) const {
+    return !is_closed_ && message.number == next_receive_sequence_ &&
            receive_buffer_.size() + message.bytes.size() <= kWindowBytes;
   }
-  void accept_message(const Message& message) {
-    ++next_receive_number_;
+  void accept_message(const TunnelMessage& message) {
+    ++next_receive_sequence_;
     last_receive_ms_ = clock_.now_ms();
-    if (message.kind == Message::Kind::kData) receive_buffer_ += message.bytes;
+    if (message.kind == TunnelMessage::Kind::kData) receive_buffer_ += message.bytes;
     peer_read_bytes_ = message.read_bytes;
     has_peer_finished_writing_ =
-        has_peer_finished_writing_ || message.kind == Message::Kind::kFinish;
-    notify();
+        has_peer_finished_writing_ || message.kind == TunnelMessage::Kind::kFinish;
+    wake_readers_and_writers();
   }
   // Wakes blocked readers and writers, and notifies each watcher whose direction is ready.
-  void notify() {
+  void wake_readers_and_writers() {
     state_changed_.notify_all();
     if (read_watcher_ != nullptr && is_readable())
-      std::exchange(read_watcher_, nullptr)->pipe_is_ready(false);
+      std::exchange(read_watcher_, nullptr)->on_pipe_ready(false);
     if (write_watcher_ != nullptr && is_writable())
-      std::exchange(write_watcher_, nullptr)->pipe_is_ready(false);
+      std::exchange(write_watcher_, nullptr)->on_pipe_ready(false);
   }
-  void send(Message message) {
+  void send(TunnelMessage message) {
     if (is_closed_) return;
     message.tunnel = id_;
-    message.number = next_send_number_++;
-    message.read_bytes = reported_read_bytes_ = read_bytes_;
+    message.number = next_send_sequence_++;
+    message.read_bytes = reported_read_bytes_ = total_read_bytes_;
     last_send_ms_ = clock_.now_ms();
     group_.send(peer_, {MessageKind::kSqlTunnel, protobuf::encode<proto::SqlTunnel>(message)});
   }
   void close_locked() {
-    send({Message::Kind::kClose});
+    send({TunnelMessage::Kind::kClose});
     is_closed_ = true;
-    notify();
+    wake_readers_and_writers();
   }
 
   sql::Group& group_;
@@ -210,13 +213,13 @@ class Tunnel final : public postgres::Pipe {
   postgres::PipeWatcher* read_watcher_ = nullptr;
   postgres::PipeWatcher* write_watcher_ = nullptr;
   std::string receive_buffer_;
-  std::uint64_t next_send_number_ = 0;
-  std::uint64_t next_receive_number_ = 0;
+  std::uint64_t next_send_sequence_ = 0;
+  std::uint64_t next_receive_sequence_ = 0;
   // The total bytes read from the tunnel. Each message reports this count to the peer.
-  std::uint64_t read_bytes_ = 0;
-  // The value of `read_bytes_` that was last sent to the other end, for flow control.
+  std::uint64_t total_read_bytes_ = 0;
+  // The value of `total_read_bytes_` that was last sent to the other end, for flow control.
   std::uint64_t reported_read_bytes_ = 0;
-  std::uint64_t written_bytes_ = 0;
+  std::uint64_t total_written_bytes_ = 0;
   std::uint64_t peer_read_bytes_ = 0;
   std::uint64_t last_receive_ms_;
   std::uint64_t last_send_ms_ = 0;
@@ -229,7 +232,7 @@ class Tunnels {
  public:
   Tunnels(sql::Group& group, const Clock& clock) : group_(group), clock_(clock) {}
 
-  [[nodiscard]] std::shared_ptr<Tunnel> open(NodeId leader, Term term, Caller caller,
+  [[nodiscard]] std::shared_ptr<Tunnel> open(NodeId leader, Term term, ClientKind caller,
                                              const std::string& host) {
     const std::uint64_t id = system_random();
     auto tunnel = std::make_shared<Tunnel>(group_, leader, id, clock_);
@@ -241,12 +244,12 @@ class Tunnels {
 
   // Passes a message to its tunnel. If the message opens a new tunnel, returns that tunnel;
   // otherwise returns null.
-  [[nodiscard]] std::shared_ptr<Tunnel> receive(NodeId from, const Message& message) {
+  [[nodiscard]] std::shared_ptr<Tunnel> receive(NodeId from, const TunnelMessage& message) {
     const std::lock_guard lock(mutex_);
     const auto [place, is_new] = tunnels_.try_emplace({from, message.tunnel});
     // Create a tunnel for an unknown id. If the message is not the tunnel's first (kOpen), the new
     // tunnel sees a wrong sequence number, and tells the peer to close.
-    if (is_new && message.kind != Message::Kind::kClose) {
+    if (is_new && message.kind != TunnelMessage::Kind::kClose) {
       place->second = std::make_shared<Tunnel>(group_, from, message.tunnel, clock_);
     }
     if (place->second == nullptr) {
@@ -254,21 +257,21 @@ class Tunnels {
       return nullptr;
     }
     place->second->receive(message);
-    return is_new && message.kind == Message::Kind::kOpen ? place->second : nullptr;
+    return is_new && message.kind == TunnelMessage::Kind::kOpen ? place->second : nullptr;
   }
   // Passes a message to its tunnel before the event loop has validated the sending node. That is
   // safe, because only a validated node knows the id of an open tunnel. Returns whether the message
   // was handled. See sql::Group::Listener::try_receive_early().
-  [[nodiscard]] bool receive_early(NodeId from, const Message& message) {
+  [[nodiscard]] bool try_receive_early(NodeId from, const TunnelMessage& message) {
     std::unique_lock lock(mutex_);
     const auto found = tunnels_.find({from, message.tunnel});
     if (found == tunnels_.end()) return false;
     const std::shared_ptr<Tunnel> tunnel = found->second;
     lock.unlock();
-    return tunnel->receive_early(message);
+    return tunnel->try_receive_early(message);
   }
   // Closes all tunnels to `node`, because the connection to that node has ended.
-  void disconnected(NodeId node) {
+  void on_node_disconnected(NodeId node) {
     const std::lock_guard lock(mutex_);
     for (const auto& [key, tunnel] : tunnels_) {
       if (key.first == node) tunnel->close();

@@ -34,12 +34,12 @@ class Users {
   // Manages users through `primary`, a connection to the primary's database `postgres`. `open`
   // connects to other databases. `major` is PostgreSQL's major version.
   Users(Connection& primary, OpenDatabase open, std::uint32_t major)
-      : primary_(primary), open_database_(std::move(open)), major_version_(major) {}
+      : primary_connection_(primary), open_database_(std::move(open)), major_version_(major) {}
 
-  // upsert_owner() creates a database owner, upsert_reader() creates a read-only user, and
+  // upsert_database_owner() creates a database owner, upsert_reader() creates a read-only user, and
   // upsert_operator() creates an operator. If the user already exists, they change its password.
-  [[nodiscard]] Result<std::string> upsert_owner(const std::string& name,
-                                                 const std::string& password);
+  [[nodiscard]] Result<std::string> upsert_database_owner(const std::string& name,
+                                                          const std::string& password);
   // Creates or updates a user who may only read `database`.
   [[nodiscard]] Result<std::string> upsert_reader(const std::string& name,
                                                   const std::string& database,
@@ -48,29 +48,29 @@ class Users {
   [[nodiscard]] Result<std::string> upsert_operator(const std::string& name,
                                                     const std::string& password);
   // Grants or revokes the user's access to the Redis keys.
-  [[nodiscard]] Result<std::string> allow_keys(const std::string& name, bool is_allowed);
+  [[nodiscard]] Result<std::string> set_key_access(const std::string& name, bool is_allowed);
   [[nodiscard]] Result<std::string> add_group(const std::string& name);
   // Adds `name` to `group`, or removes it. `group` may also be a user.
   [[nodiscard]] Result<std::string> set_membership(const std::string& name,
                                                    const std::string& group, bool is_member);
   // Forbids or allows logins of the user `name`, and of the roles that this user has created.
-  [[nodiscard]] Result<std::string> lock(const std::string& name, bool is_locked);
+  [[nodiscard]] Result<std::string> set_locked(const std::string& name, bool is_locked);
   // Removes the user `name`, and the roles that this user has created.
   [[nodiscard]] Result<std::string> remove(const std::string& name, bool drops_data);
   // Returns a row for each user and group, with these columns: name, kind, may use keys, is locked,
   // connections, groups, databases.
   [[nodiscard]] Result<Connection::Rows> list() {
-    return primary_.query("SELECT rolname, " + std::string(kRoleKindSql) + R"sql(,
+    return primary_connection_.query("SELECT rolname, " + std::string(kRoleKindSql) + R"sql(,
       pg_has_role(oid, 'seshat_keys', 'USAGE'), NOT rolcanlogin,
       (SELECT count(*) FROM pg_stat_activity WHERE r.oid::int8 = )sql" +
-                          postgres::login_role_sql() + R"sql(),
+                                     postgres::login_role_sql() + R"sql(),
       (SELECT string_agg(DISTINCT g.rolname, ',') FROM pg_auth_members JOIN pg_authid g ON g.oid = roleid
        WHERE member = r.oid AND NOT admin_option AND g.rolname !~ '^seshat_'),
       (SELECT string_agg(datname, ',' ORDER BY datname) FROM pg_database WHERE datdba = r.oid
          OR r.oid IN (SELECT grantee FROM aclexplode(datacl) WHERE privilege_type = 'CONNECT'))
       FROM pg_authid r WHERE NOT rolsuper AND (rolcanlogin OR rolpassword IS NOT NULL
         OR rolname !~ '^(pg|seshat)_') AND oid NOT IN (SELECT id FROM )sql" +
-                          std::string(postgres::kStandInRolesQuery) + ") ORDER BY 1");
+                                     std::string(postgres::kStandInRolesQuery) + ") ORDER BY 1");
   }
 
  private:
@@ -83,16 +83,16 @@ class Users {
     FROM pg_auth_members WHERE member = r.oid AND r.rolname <> 'seshat_operator'), 'other'))sql";
 
   // The FROM and WHERE clauses that select the objects owned by the role seshat_keys.
-  static constexpr std::string_view kOwnedByKeysRole =
+  static constexpr std::string_view kOwnedByKeysRoleSql =
       "FROM pg_shdepend WHERE deptype = 'o' AND refobjid = 'seshat_keys'::regrole";
 
   // Returns an SQL expression for the oid of `role`.
-  [[nodiscard]] static std::string oid_of(const std::string& role) {
-    return postgres::in_quotes(quoted(role)) + "::regrole";
+  [[nodiscard]] static std::string role_oid_sql(const std::string& role) {
+    return postgres::quote_sql(quote_identifier(role)) + "::regrole";
   }
   // Quotes `name` as an SQL identifier.
-  [[nodiscard]] static std::string quoted(const std::string& name) {
-    return postgres::in_quotes(name, '"');
+  [[nodiscard]] static std::string quote_identifier(const std::string& name) {
+    return postgres::quote_sql(name, '"');
   }
   [[nodiscard]] static Result<std::string> text_or_error(const Result<void>& done,
                                                          std::string text) {
@@ -101,18 +101,18 @@ class Users {
   }
   // Runs "SELECT `query`", and returns its single value, or "" if there is no row.
   [[nodiscard]] Result<std::string> select_value(const std::string& query) {
-    const auto row = primary_.row("SELECT (SELECT " + query + ")");
+    const auto row = primary_connection_.query_row("SELECT (SELECT " + query + ")");
     if (!row) return row.error();
     return row->front();
   }
   // Returns the kind of the PostgreSQL role `name`, such as "reader".
-  [[nodiscard]] Result<std::string> kind_of(const std::string& name) {
+  [[nodiscard]] Result<std::string> role_kind_of(const std::string& name) {
     return select_value(std::string(kRoleKindSql) +
-                        " FROM pg_authid r WHERE rolname = " + postgres::in_quotes(name));
+                        " FROM pg_authid r WHERE rolname = " + postgres::quote_sql(name));
   }
-  [[nodiscard]] Result<std::string> owner_of(const std::string& database) {
+  [[nodiscard]] Result<std::string> database_owner_of(const std::string& database) {
     return select_value("pg_get_userbyid(datdba) FROM pg_database WHERE datname = " +
-                        postgres::in_quotes(database));
+                        postgres::quote_sql(database));
   }
   // Validates the name and password for a role of this `kind`. Returns whether the role is new.
   [[nodiscard]] Result<bool> validate_role(const std::string& name, const std::string& password,
@@ -120,30 +120,32 @@ class Users {
   // Sets a user's password without logging it. `statements` run first, in the same transaction.
   [[nodiscard]] Result<void> set_password(const std::string& statements, const std::string& name,
                                           const std::string& password) {
-    const Result<void> quiet = primary_.run(
+    const Result<void> quiet = primary_connection_.execute(
         "SET log_statement = none; SET log_min_duration_statement = -1; SET track_activities = "
         "off; SET pg_stat_statements.track = 'none'");
-    return quiet ? primary_.run(statements + "; ALTER ROLE " + quoted(name) + " PASSWORD " +
-                                postgres::in_quotes(password))
-                 : quiet;
+    return quiet
+               ? primary_connection_.execute(statements + "; ALTER ROLE " + quote_identifier(name) +
+                                             " PASSWORD " + postgres::quote_sql(password))
+               : quiet;
   }
   // Returns an SQL list of role oids, such as "(1, 2)". It contains the user `name`, the roles
   // that this user has created, and the operators' stand-in roles for them
   // (sql/server/logins.hpp).
   [[nodiscard]] Result<std::string> dependent_roles_of(const std::string& name);
   // Revokes `role` from the user `name`, and ends that user's sessions.
-  [[nodiscard]] Result<void> revoke(const std::string& role, const std::string& name);
+  [[nodiscard]] Result<void> revoke_role(const std::string& role, const std::string& name);
   // Returns a hint to append to the reply if the user `name` is locked out, otherwise "". An
-  // interrupted revoke() leaves the user locked out.
+  // interrupted revoke_role() leaves the user locked out.
   [[nodiscard]] std::string locked_user_hint(const std::string& name) {
-    const auto is_locked = select_value(
-        "NOT rolcanlogin AND rolpassword IS NOT NULL FROM pg_authid WHERE oid = " + oid_of(name));
+    const auto is_locked =
+        select_value("NOT rolcanlogin AND rolpassword IS NOT NULL FROM pg_authid WHERE oid = " +
+                     role_oid_sql(name));
     return is_locked && *is_locked == "t" ? "; it is locked (seshat sql unlock)" : "";
   }
   // Transfers the objects that the role seshat_keys owns to seshat_nobody, in all databases.
   [[nodiscard]] Result<void> reassign_keys_role_objects();
   // Forbids logins of the user `name`, and ends the user's sessions.
-  [[nodiscard]] Result<void> lock_out(const std::string& name);
+  [[nodiscard]] Result<void> lock_and_disconnect(const std::string& name);
   // Runs `statement` in the database `postgres`, and then in each database whose oid the query
   // `oids` returns.
   [[nodiscard]] Result<void> run_in_databases(const std::string& oids,
@@ -155,12 +157,12 @@ class Users {
     const auto rows = connection.query(query);
     if (!rows) return rows.error();
     for (const Connection::Row& row : *rows) {
-      if (Result<void> done = connection.run(row.at(0)); !done) return done;
+      if (Result<void> done = connection.execute(row.at(0)); !done) return done;
     }
     return {};
   }
 
-  Connection& primary_;
+  Connection& primary_connection_;
   const OpenDatabase open_database_;
   const std::uint32_t major_version_;
 };
@@ -174,7 +176,7 @@ inline Result<bool> Users::validate_role(const std::string& name, const std::str
   constexpr std::size_t kMaxNameBytes = 63;
   const bool is_taken = name.starts_with("seshat") || name.starts_with("template") ||
                         name == "postgres" || name == postgres::kKeysDatabase ||
-                        (name == postgres::kFirstDatabase && kind != "user");
+                        (name == postgres::kDefaultDatabase && kind != "user");
   if (is_taken) return Error{"the name " + name + " is reserved: choose another one"};
   if (name.empty() || name.size() > kMaxNameBytes || password.empty() ||
       (name + password).find('\0') != std::string::npos) {
@@ -183,7 +185,7 @@ inline Result<bool> Users::validate_role(const std::string& name, const std::str
   if (password.starts_with("md5") && password.size() == 35)
     return Error{
         "nobody could log in with an MD5 hash: give the password, or its SCRAM-SHA-256 hash"};
-  const Result<std::string> found = kind_of(name);
+  const Result<std::string> found = role_kind_of(name);
   if (!found) return found.error();
   if (found->empty() || *found == kind) return found->empty();
   const std::string maker = *found == "other" ? "another user" : "`seshat sql " + *found + "`";
@@ -197,26 +199,27 @@ inline Result<bool> Users::validate_role(const std::string& name, const std::str
 // Creates a user who owns a database of the same name, or changes that user's password. Grants
 // CREATEROLE only in PostgreSQL 16 and later, because in older versions this privilege lets a user
 // become a superuser.
-inline Result<std::string> Users::upsert_owner(const std::string& name,
-                                               const std::string& password) {
+inline Result<std::string> Users::upsert_database_owner(const std::string& name,
+                                                        const std::string& password) {
   const Result<bool> is_new = validate_role(name, password, "user");
   if (!is_new) return is_new.error();
   const std::string local(postgres::kLocalUser);
-  const Result<std::string> owner = owner_of(name);
-  const Result<std::string> local_kind = kind_of(local);
+  const Result<std::string> owner = database_owner_of(name);
+  const Result<std::string> local_kind = role_kind_of(local);
   if (!owner || !local_kind) return owner ? local_kind : owner;
-  const bool renames = name == postgres::kFirstDatabase && *local_kind == "user";
+  const bool renames = name == postgres::kDefaultDatabase && *local_kind == "user";
   const bool is_foreign = !owner->empty() && *owner != (renames ? local : name);
   const std::string foreign = "the database " + name + " belongs to " + *owner;
   if (*is_new && is_foreign)
     return Error{foreign + ": choose another name, or rename that database; nothing was done"};
-  const std::string role = quoted(name);
+  const std::string role = quote_identifier(name);
   const std::string creation =
       (renames ? "ALTER ROLE " + local + " RENAME TO " + role
                : "CREATE ROLE " + role + " IN ROLE seshat_users ADMIN seshat_operator") +
       "; ALTER ROLE " + role + " LOGIN CREATEDB" + (major_version_ >= 16 ? " CREATEROLE" : "");
   Result<void> done = set_password(*is_new ? creation : "", name, password);
-  if (done && owner->empty()) done = primary_.run("CREATE DATABASE " + role + " OWNER " + role);
+  if (done && owner->empty())
+    done = primary_connection_.execute("CREATE DATABASE " + role + " OWNER " + role);
   return text_or_error(
       done, *is_new ? "created the user " + name + ", who owns the database of the same name"
                     : "changed the password of " + name + (is_foreign ? "; " + foreign : ""));
@@ -229,13 +232,13 @@ inline Result<std::string> Users::upsert_reader(const std::string& name,
                                                 const std::string& password) {
   const Result<bool> is_new = validate_role(name, password, "reader");
   if (!is_new) return is_new.error();
-  Result<std::string> owner = owner_of(database);
+  Result<std::string> owner = database_owner_of(database);
   if (!owner) return owner;
-  if (owner->empty() || *owner == postgres::kAdmin)
+  if (owner->empty() || *owner == postgres::kSuperuserName)
     return Error{"no user has a database " + database + "; see seshat sql users"};
   const auto connection = open_database_(database);
   if (!connection) return connection.error();
-  const std::string role = quoted(name);
+  const std::string role = quote_identifier(name);
   Result<void> done =
       set_password(*is_new ? "CREATE ROLE " + role + " LOGIN IN ROLE seshat_readers; ALTER ROLE " +
                                  role + " SET default_transaction_read_only = on"
@@ -243,7 +246,7 @@ inline Result<std::string> Users::upsert_reader(const std::string& name,
                    name, password);
   if (!done) return done.error();
   done = run_generated_statements(**connection, "BEGIN; SELECT format('%s TO %I', what, " +
-                                                    postgres::in_quotes(name) +
+                                                    postgres::quote_sql(name) +
                                                     R"sql() FROM (
       SELECT format('GRANT CONNECT ON DATABASE %I', current_database())
       UNION ALL SELECT format('ALTER DEFAULT PRIVILEGES FOR ROLE %s GRANT %s', datdba::regrole, later)
@@ -253,7 +256,7 @@ inline Result<std::string> Users::upsert_reader(const std::string& name,
       UNION ALL SELECT format('GRANT SELECT ON %s', oid::regclass) FROM pg_class
         WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND relpersistence <> 't'
           AND relowner NOT IN (10, 'seshat_owner'::regrole)) AS grants(what))sql");
-  if (done) done = (*connection)->run("COMMIT");
+  if (done) done = (*connection)->execute("COMMIT");
   return text_or_error(done, name + " may read the database " + database);
 }
 
@@ -264,29 +267,30 @@ inline Result<std::string> Users::upsert_operator(const std::string& name,
                                                   const std::string& password) {
   const Result<bool> is_new = validate_role(name, password, "operator");
   if (!is_new) return is_new.error();
-  const std::string creation = "CREATE ROLE " + quoted(name) +
+  const std::string creation = "CREATE ROLE " + quote_identifier(name) +
                                " LOGIN BYPASSRLS IN ROLE seshat_operator; ALTER ROLE " +
-                               quoted(name) + " SET search_path = pg_catalog";
+                               quote_identifier(name) + " SET search_path = pg_catalog";
   return text_or_error(set_password(*is_new ? creation : "", name, password),
                        name + " may act as the owner of any database, and see and end any query");
 }
 
 // Grants or revokes the role seshat_keys. That role gives access to all Redis keys, regardless of
 // the users and passwords of Redis clients.
-inline Result<std::string> Users::allow_keys(const std::string& name, bool is_allowed) {
-  Result<std::string> kind = kind_of(name);
+inline Result<std::string> Users::set_key_access(const std::string& name, bool is_allowed) {
+  Result<std::string> kind = role_kind_of(name);
   if (!kind) return kind;
   if (*kind == "operator" || (is_allowed && *kind != "user")) {
     return Error{name + " was not made by `seshat sql user`; see seshat sql users"};
   }
   if (is_allowed)
-    return text_or_error(primary_.run("GRANT seshat_keys TO " + quoted(name)),
-                         name + " may read and change all keys");
-  if (Result<void> revoked = revoke("seshat_keys", name); !revoked) return revoked.error();
+    return text_or_error(
+        primary_connection_.execute("GRANT seshat_keys TO " + quote_identifier(name)),
+        name + " may read and change all keys");
+  if (Result<void> revoked = revoke_role("seshat_keys", name); !revoked) return revoked.error();
   Result<std::string> groups = select_value(
       "string_agg(roleid::regrole::text, ', ') FROM pg_auth_members WHERE pg_has_role(roleid, "
       "'seshat_keys', 'MEMBER') AND member = " +
-      oid_of(name));
+      role_oid_sql(name));
   if (!groups) return groups;
   if (groups->empty()) return name + " may not use keys" + locked_user_hint(name);
   return Error{name + " may still use keys, as a member of " + *groups + ": see seshat sql member"};
@@ -296,15 +300,15 @@ inline Result<std::string> Users::add_group(const std::string& name) {
   const Result<bool> is_new = validate_role(name, "it needs no password", "group");
   if (!is_new) return is_new.error();
   if (!*is_new) return "the group " + name + " exists already";
-  return text_or_error(
-      primary_.run("CREATE ROLE " + quoted(name) + " IN ROLE seshat_groups ADMIN seshat_operator"),
-      "created the group " + name);
+  return text_or_error(primary_connection_.execute("CREATE ROLE " + quote_identifier(name) +
+                                                   " IN ROLE seshat_groups ADMIN seshat_operator"),
+                       "created the group " + name);
 }
 
 inline Result<std::string> Users::set_membership(const std::string& name, const std::string& group,
                                                  bool is_member) {
-  const Result<std::string> member_kind = kind_of(name);
-  const Result<std::string> group_kind = kind_of(group);
+  const Result<std::string> member_kind = role_kind_of(name);
+  const Result<std::string> group_kind = role_kind_of(group);
   if (!member_kind || !group_kind) return member_kind ? group_kind : member_kind;
   if (*member_kind != "user" && *member_kind != "reader" && *member_kind != "group")
     return Error{"there is no user, reader or group " + name + "; see seshat sql users"};
@@ -313,7 +317,7 @@ inline Result<std::string> Users::set_membership(const std::string& name, const 
                  " is no group or user, so it can't have members: see seshat sql users, and name "
                  "the member first"};
   if (!is_member) {
-    const Result<void> revoked = revoke(group, name);
+    const Result<void> revoked = revoke_role(group, name);
     return text_or_error(revoked, name + " is no member of " + group + locked_user_hint(name) +
                                       (*group_kind == "user" ? "; functions that it has made as " +
                                                                    group + " keep those rights"
@@ -321,7 +325,8 @@ inline Result<std::string> Users::set_membership(const std::string& name, const 
   }
   if (*member_kind == "group" && *group_kind == "user")
     return Error{name + " is a group, and " + group + " is a user: name the member first"};
-  return text_or_error(primary_.run("GRANT " + quoted(group) + " TO " + quoted(name)),
+  return text_or_error(primary_connection_.execute("GRANT " + quote_identifier(group) + " TO " +
+                                                   quote_identifier(name)),
                        name + " has the rights of " + group);
 }
 
@@ -330,16 +335,16 @@ inline Result<std::string> Users::set_membership(const std::string& name, const 
 // and the objects that seshat_keys owns are reassigned. The user is locked out meanwhile, because
 // a session could create another such function, and a function could give a new session the
 // rights.
-inline Result<void> Users::revoke(const std::string& role, const std::string& name) {
+inline Result<void> Users::revoke_role(const std::string& role, const std::string& name) {
   if (const Result<std::string> role_oids = dependent_roles_of(name); !role_oids)
     return role_oids.error();
-  const std::string grants =
-      " FROM pg_auth_members WHERE roleid = " + oid_of(role) + " AND member = " + oid_of(name);
-  const auto state = primary_.row(
-      "SELECT EXISTS (SELECT" + grants + ") OR EXISTS (SELECT " + std::string(kOwnedByKeysRole) +
+  const std::string grants = " FROM pg_auth_members WHERE roleid = " + role_oid_sql(role) +
+                             " AND member = " + role_oid_sql(name);
+  const auto state = primary_connection_.query_row(
+      "SELECT EXISTS (SELECT" + grants + ") OR EXISTS (SELECT " + std::string(kOwnedByKeysRoleSql) +
           "), rolcanlogin, EXISTS (SELECT FROM pg_prepared_xacts WHERE pg_has_role(r.oid, owner, "
           "'MEMBER')) FROM pg_authid r WHERE oid = " +
-          oid_of(name),
+          role_oid_sql(name),
       3);
   if (!state) return state.error();
   if ((*state)[0] == "f") return {};
@@ -348,37 +353,39 @@ inline Result<void> Users::revoke(const std::string& role, const std::string& na
         name +
         " has prepared transactions: finish them first (pg_prepared_xacts); nothing was done"};
   const bool locks = (*state)[1] == "t";
-  Result<void> done = locks ? lock_out(name) : Result<void>();
+  Result<void> done = locks ? lock_and_disconnect(name) : Result<void>();
   if (done)
     done = run_generated_statements(
-        primary_, std::string("SELECT format('REVOKE %s FROM %s") +
-                      (major_version_ >= 16 ? " GRANTED BY %s" : "") +
-                      " CASCADE', roleid::regrole, member::regrole, grantor::regrole)" + grants);
+        primary_connection_, std::string("SELECT format('REVOKE %s FROM %s") +
+                                 (major_version_ >= 16 ? " GRANTED BY %s" : "") +
+                                 " CASCADE', roleid::regrole, member::regrole, grantor::regrole)" +
+                                 grants);
   if (done)
-    done = primary_.run(
+    done = primary_connection_.execute(
         "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE "
         "pg_has_role(usesysid, " +
-        oid_of(name) + ", 'MEMBER') AND NOT pg_has_role(usesysid, " + oid_of(role) + ", 'MEMBER')");
+        role_oid_sql(name) + ", 'MEMBER') AND NOT pg_has_role(usesysid, " + role_oid_sql(role) +
+        ", 'MEMBER')");
   if (done) done = reassign_keys_role_objects();
   if (!locks) return done;
-  if (done) done = primary_.run("ALTER ROLE " + quoted(name) + " LOGIN");
+  if (done) done = primary_connection_.execute("ALTER ROLE " + quote_identifier(name) + " LOGIN");
   return done ? done
               : Error{done.error().text + "; repeat the command, and then run: seshat sql unlock " +
                       name};
 }
 
 inline Result<void> Users::reassign_keys_role_objects() {
-  const std::string oids = "SELECT dbid " + std::string(kOwnedByKeysRole);
+  const std::string oids = "SELECT dbid " + std::string(kOwnedByKeysRoleSql);
   const Result<void> done =
       run_in_databases(oids, "REASSIGN OWNED BY seshat_keys TO seshat_nobody");
-  const auto left = done ? primary_.query(oids) : done.error();
+  const auto left = done ? primary_connection_.query(oids) : done.error();
   if (!left) return left.error();
   return left->empty() ? Result<void>()
                        : Error{"a session keeps giving objects to the role seshat_keys"};
 }
 
 inline Result<void> Users::run_in_databases(const std::string& oids, const std::string& statement) {
-  const auto databases = primary_.query(
+  const auto databases = primary_connection_.query(
       "SELECT datname, datallowconn FROM pg_database WHERE datname = 'postgres' OR oid IN (" +
       oids + ") ORDER BY datname <> 'postgres'");
   if (!databases) return databases.error();
@@ -386,12 +393,13 @@ inline Result<void> Users::run_in_databases(const std::string& oids, const std::
     const auto allow = [&](const char* how) {
       return row.at(1) == "t"
                  ? Result<void>()
-                 : primary_.run("ALTER DATABASE " + quoted(row[0]) + " ALLOW_CONNECTIONS " + how);
+                 : primary_connection_.execute("ALTER DATABASE " + quote_identifier(row[0]) +
+                                               " ALLOW_CONNECTIONS " + how);
     };
     Result<void> done = allow("true");
     const auto connection = done ? open_database_(row[0]) : done.error();
     if (done) done = allow("false");
-    if (done) done = connection ? (*connection)->run(statement) : connection.error();
+    if (done) done = connection ? (*connection)->execute(statement) : connection.error();
     if (!done) return done;
   }
   return {};
@@ -404,7 +412,7 @@ inline Result<std::string> Users::dependent_roles_of(const std::string& name) {
   Result<std::string> oids = select_value(
       "'(' || string_agg(oid::text, ', ') || ')' FROM (WITH RECURSIVE family AS (SELECT oid FROM "
       "pg_authid WHERE rolname = " +
-      postgres::in_quotes(name) +
+      postgres::quote_sql(name) +
       " AND NOT rolsuper AND rolname !~ "
       "'^pg_|^seshat_(local|keys|owner|users|readers|groups|operator|stand_ins|nobody)$' "
       "UNION SELECT roleid FROM pg_auth_members, family WHERE member = family.oid AND admin_option "
@@ -415,32 +423,34 @@ inline Result<std::string> Users::dependent_roles_of(const std::string& name) {
   return oids;
 }
 
-inline Result<std::string> Users::lock(const std::string& name, bool is_locked) {
+inline Result<std::string> Users::set_locked(const std::string& name, bool is_locked) {
   if (Result<std::string> role_oids = dependent_roles_of(name); !role_oids) return role_oids;
-  Result<std::string> kind = kind_of(name);
+  Result<std::string> kind = role_kind_of(name);
   if (!kind) return kind;
   if (*kind == "group") return Error{name + " is a group, which can't log in: name its members"};
   if (is_locked)
-    return text_or_error(lock_out(name),
+    return text_or_error(lock_and_disconnect(name),
                          name + " can't log in any more, and its sessions have ended");
-  return text_or_error(primary_.run("ALTER ROLE " + quoted(name) + " LOGIN"),
-                       name + " may log in again");
+  return text_or_error(
+      primary_connection_.execute("ALTER ROLE " + quote_identifier(name) + " LOGIN"),
+      name + " may log in again");
 }
 
 // Forbids a user to log in, and ends its sessions. The sessions are ended first, because a
 // session could make ALTER ROLE fail by changing the user's password. On PostgreSQL replicas,
-// `ResourceGuard` ends the sessions.
-inline Result<void> Users::lock_out(const std::string& name) {
+// `SessionWatchdog` ends the sessions.
+inline Result<void> Users::lock_and_disconnect(const std::string& name) {
   constexpr int kMaxAttempts = 30;
   Result<void> locked = Error{};
   for (int round = 0; round < kMaxAttempts; ++round) {
     Result<std::string> ended =
         select_value("count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = " +
-                     postgres::in_quotes(name) + " OR usesysid <> 10 AND NOT " +
+                     postgres::quote_sql(name) + " OR usesysid <> 10 AND NOT " +
                      postgres::may_stay_connected_sql());
     if (!ended) return ended.error();
     if (locked && *ended == "0") return {};
-    if (!locked) locked = primary_.run("ALTER ROLE " + quoted(name) + " NOLOGIN");
+    if (!locked)
+      locked = primary_connection_.execute("ALTER ROLE " + quote_identifier(name) + " NOLOGIN");
     std::this_thread::sleep_for(std::chrono::milliseconds(10 * round));
   }
   return locked
@@ -466,15 +476,15 @@ inline Result<std::string> Users::remove(const std::string& name, bool drops_dat
   Result<std::string> members = select_value(
       "string_agg(member::regrole::text, ', ') FROM pg_auth_members WHERE NOT admin_option AND "
       "member <> 'seshat_operator'::regrole AND roleid = " +
-      oid_of(name) + " AND member NOT IN " + *role_oids);
+      role_oid_sql(name) + " AND member NOT IN " + *role_oids);
   if (!members) return members;
   if (!members->empty() && !drops_data)
     return Error{name + " has the members " + *members +
                  ": --force takes its rights from them; nothing was done"};
-  if (Result<void> locked = lock_out(name); !locked) return locked.error();
+  if (Result<void> locked = lock_and_disconnect(name); !locked) return locked.error();
   if (role_oids = dependent_roles_of(name); !role_oids) return role_oids;
   Result<void> done =
-      run_generated_statements(primary_,
+      run_generated_statements(primary_connection_,
                                "SELECT format(step, datname) FROM pg_database, unnest(ARRAY['ALTER "
                                "DATABASE %I IS_TEMPLATE false', 'DROP DATABASE %I']) AS step "
                                "WHERE (datistemplate OR step ~ '^DROP') AND datdba IN " +
@@ -486,7 +496,7 @@ inline Result<std::string> Users::remove(const std::string& name, bool drops_dat
     done = run_in_databases("SELECT dbid FROM pg_shdepend WHERE refobjid IN " + *role_oids,
                             "DROP OWNED BY " + *roles);
   if (done) done = reassign_keys_role_objects();
-  if (done) done = primary_.run("DROP ROLE " + *roles);
+  if (done) done = primary_connection_.execute("DROP ROLE " + *roles);
   if (!done) return Error{name + " is locked, but not removed: " + done.error().text};
   return "removed " + *roles + (owned->empty() ? "" : ", and its data in " + *owned);
 }
