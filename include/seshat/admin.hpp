@@ -2,19 +2,19 @@
 // seshat/admin.hpp - the HTTP endpoint of a node: metrics for Prometheus, health probes, and a page
 // that shows the cluster at work.
 //
-//   event loop                                   the endpoint's thread
+//   event loop                                        the endpoint's thread
 //     record_loop_activity() ── time ───────────────> /live
-//     publish_metrics() <──── request_metrics() ───────────── /metrics, /health, /ready
-//         └────────── ServerMetrics ────────────────> the answer, or 503 if none comes in time
-//     event_feed()  <──── set_events_enabled() ────────────────────── /events
-//         └────────── lines of JSON ────────────────> all streams; slow ones miss some
+//     publish_metrics() <────── request_metrics() ─── /metrics, /health, /ready
+//         └──────────────────── ServerMetrics ──────> the response, or 503 after a timeout
+//     event_feed() <──────── set_events_enabled() ─── /events
+//         └──────────────────── lines of JSON ──────> all streams; slow streams miss events
 //
-// The endpoint never touches the state of the event loop. It asks for metrics only when a client
-// needs some, and at most every kMaxMetricsAgeMs. It asks for events only while somebody reads them. So
-// clients can't slow the event loop down.
+// The endpoint never touches the state of the event loop. It requests metrics only when a client
+// needs them, and at most every kMaxMetricsAgeMs. It requests events only while a client reads
+// them. So clients can't slow the event loop down.
 //
-// Build:   with SESHAT_SEPARATE_UNITS, this header does not include libmicrohttpd; src/units/server.cpp
-//          does. Without SESHAT_WITH_HTTP there is no endpoint (kHasHttp).
+// Build:   with SESHAT_SEPARATE_UNITS, only src/units/server.cpp includes libmicrohttpd.
+//          Without SESHAT_WITH_HTTP there is no endpoint (kHasHttp).
 // Threads: see HttpEndpoint. Needs: admin/pages.hpp; libmicrohttpd.
 #ifndef SESHAT_ADMIN_HPP
 #define SESHAT_ADMIN_HPP
@@ -55,14 +55,14 @@ class HttpEndpoint {
   virtual ~HttpEndpoint() = default;
 
   // ---- Any thread may call these functions. None of them waits for a client.
-  // Passes fresh metrics to the endpoint, which answers the requests that wait for them.
+  // Passes fresh metrics to the endpoint, so that it can answer the waiting HTTP requests.
   virtual void publish_metrics(std::shared_ptr<const ServerMetrics> metrics) = 0;
   // Records that the event loop ran at `now_ms` (BootClock), so that /live can detect a hang.
   virtual void record_loop_activity(std::uint64_t now_ms) = 0;
   // Sets the password that HTTP clients must send. Changing it to a non-empty password closes all
   // event streams, so that browsers must authenticate again.
   virtual void set_password(std::string password) = 0;
-  // Sets the HTTP addresses of all nodes. Web pages served by them may read this node's events.
+  // Sets the HTTP addresses of all nodes. A web page loaded from one of these addresses may read this node's events.
   virtual void set_member_addresses(std::vector<std::string> addresses) = 0;
   // Switches to new TLS files. Requests in flight are aborted.
   virtual void set_tls(HttpsFiles tls) = 0;

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/backup.hpp - reads and writes backup files.
 //
-//   Record, Record, ... ──> Writer ──> blocks: compressed, with checksums ──> Reader ──> Record, ...
+//   Record, ... ──> Writer ──> blocks: compressed, with checksums ──> Reader ──> Record, ...
 //
 //   the file      "seshat backup 1\n"     16 bytes; the digit is the version of the format
 //                 SQL blocks              only in version 2: the SQL database (backup/sql_file.hpp)
 //                 an INFO block           text: where and when the records were read
-//                 DATA blocks             records (backup/record.hpp), cut anywhere
+//                 DATA blocks             records (backup/record.hpp); a record may span blocks
 //                 an END block            text: how many records there are
 //
 //   a block   0   "SQL ", "INFO", "DATA" or "END "
@@ -17,9 +17,9 @@
 //
 // Numbers are little-endian. docs/backup.md has an example.
 //
-// Guarantees: the reader finds every truncation, and changed, missing, repeated and exchanged
-//             blocks with the certainty of a CRC-32C. It trusts no size.
-// Memory:     4 MB, and twice the largest record.
+// Guarantees: the reader detects every truncation. The running CRC-32C detects changed, missing,
+//             repeated and reordered blocks. Every size in the file is checked before it is used.
+// Memory:     4 MB, plus twice the size of the largest record.
 // Threads:    none inside; one owner for each object.
 // Needs:      backup/record.hpp, base/crc.hpp; zstd.
 #ifndef SESHAT_BACKUP_HPP
@@ -63,8 +63,7 @@ class Writer final : public RecordSink {
   [[nodiscard]] Result<void> finish() override;
 
  private:
-  // Compresses and writes one block. First writes the file header and the INFO block, if they are
-  // due.
+  // Compresses and writes one block. The first call also writes the file header. The INFO block is inserted before the first block that is not SQL.
   [[nodiscard]] Result<void> write_block(std::string_view kind, std::string_view contents);
 
   struct ContextDeleter {
@@ -74,7 +73,7 @@ class Writer final : public RecordSink {
   Write write_callback_;
   std::unique_ptr<ZSTD_CCtx, ContextDeleter> zstd_{ZSTD_createCCtx()};
   std::string unwritten_info_text_;  // contents of the INFO block; empty once it is written
-  std::string unwritten_records_;    // encoded records that are not written yet
+  std::string unwritten_records_;    // already encoded
   std::string block_;                // reusable buffer for one compressed block
   std::uint32_t checksum_ = 0;
   std::uint64_t record_count_ = 0;
@@ -87,8 +86,7 @@ class Reader final : public RecordSource {
   // Reads up to `size` bytes into `into`, and returns how many. A short read means end of file.
   using Read = std::function<Result<std::size_t>(char* into, std::size_t size)>;
 
-  // Opens a backup and reads it up to the first record. `on_sql` receives the SQL database in
-  // chunks, if there is one. Error messages say "the file"; the caller adds its name.
+  // Opens a backup and reads it up to the first record. If the backup has an SQL database, `on_sql` receives it in chunks. Error messages say "the file"; the caller adds its name.
   [[nodiscard]] static Result<std::unique_ptr<Reader>> open(Read read, Writer::Write on_sql = {}) {
     std::unique_ptr<Reader> reader(new Reader(std::move(read)));
     reader->on_sql_chunk_ = std::move(on_sql);
@@ -146,7 +144,6 @@ class Reader final : public RecordSource {
   std::uint64_t record_count_ = 0;
   std::uint64_t bytes_read_ = 0;
   bool has_read_end_block_ = false;
-  // Whether the backup's INFO block has been read.
   bool has_read_info_block_ = false;
 };
 

@@ -6,10 +6,10 @@
 //      1  127.0.0.1:6379  leader       3     100      100    0   90     4.1kB         -  active
 //      2  127.0.0.1:6380  follower     3      99       98    2   89     4.1kB         -  active
 //
-//   arguments ──> parse() ──> SESHAT.* over RESP, to any node ──> a table, JSON, or an error
+//   arguments ──> parse_options() ──> SESHAT.* command to any node ──> a table, JSON, or an error
 //
 // While the cluster is not ready (during an election, for example), the request is repeated for
-// some time. `seshat join` starts a node with --join instead.
+// some time. `seshat join` is different: it starts a node with --join.
 //
 // Threads: run_subcommand() blocks its caller.
 #ifndef SESHAT_CLI_HPP
@@ -53,8 +53,7 @@
 
 namespace seshat::cli {
 
-// Runs the subcommand named by the first of `arguments`, which exclude the program name, and
-// returns the exit code. Returns nullopt for `join` or if there is no subcommand: the caller must
+// Runs the subcommand named by arguments[0], and returns the exit code. `arguments` does not include the program name. Returns nullopt for `join` or if there is no subcommand: the caller must
 // then start a node, with `arguments` as its flags.
 [[nodiscard]] std::optional<int> run_subcommand(Arguments& arguments,
                                                 const Environment& environment, std::ostream& out,
@@ -427,10 +426,10 @@ class ArgumentParser {
   std::span<const std::string> remaining_arguments_;
   const Environment& environment_;
   Options options_;
-  std::string first_error_;      // the first error; empty: none
+  std::string first_error_;      // empty: no error
   std::string addr_flag_value_;  // value of --addr or --into
   std::string archive_dir_;
-  std::string until_flag_value_;  // value of --until
+  std::string until_flag_value_;
   bool has_id_flag_ = false;
   std::string user_;  // value of --user
   std::string config_file_;

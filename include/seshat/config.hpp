@@ -11,8 +11,8 @@
 //     ...
 //   }
 //
-// The resulting Config is valid as a whole. All problems are reported together, each with its
-// place, the setting, what is wrong, and what is valid.
+// Each setting is validated, and so are the rules between settings. All problems are reported
+// together. Each Problem names the setting, where it was set, what is wrong, and what is valid.
 //
 // Threads: none inside; call this before you start threads.
 // Needs:   toml++ 3, with or without exceptions.
@@ -675,7 +675,7 @@ class SettingsReader {
   std::vector<SettingFlag> setting_flags_;
   // The paths of the settings that the user has set explicitly.
   GivenKeys given_keys_;
-  // The settings with invalid values. Rules between settings are not reported for these.
+  // The settings with invalid values. Violations of rules that involve these settings are not reported.
   std::set<std::string, std::less<>> invalid_keys_;
   bool is_file_unreadable_ = false;  // if true, rules between settings are not checked
 };

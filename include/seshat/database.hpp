@@ -15,9 +15,9 @@
 //
 // Threads:   any thread may use a Database, until one thread destroys it.
 // Callbacks: run on threads of the Database, or on the calling thread if the operation fails at
-//            once. They delay other operations, so they should be short. They may start operations
-//            with callbacks, but must not destroy the Database or throw. Operations that wait fail
-//            there.
+//            once. They delay other operations, so they should be short. A callback must not
+//            throw or destroy the Database. It may start other operations, but only in their
+//            callback form: the waiting form fails inside a callback.
 // Process:   a program may open several databases. They handle no signals, write nothing to stdout,
 //            and do not end the process, except by abort() when a broken invariant would corrupt
 //            data.
@@ -148,7 +148,7 @@ class Database {
   // retried until Options::leader_timeout has passed. Inside a callback, it fails with kRefused.
 
   // Returns the value of `key`, or nullopt if the key does not exist (redis.io/commands/get). Fails
-  // with kRefused if the key holds another type than a string.
+  // with kRefused if the key holds a type other than string.
   [[nodiscard]] Result<std::optional<std::string>> get(std::string_view key) const {
     return run_and_wait<std::optional<std::string>>([&](auto done) { get(key, std::move(done)); });
   }
@@ -177,8 +177,7 @@ class Database {
   [[nodiscard]] Result<Rows> scan(std::string_view prefix) const {
     return run_and_wait<Rows>([&](auto done) { scan(prefix, std::move(done)); });
   }
-  // Executes a Redis command of docs/commands.md and returns its reply: command({"INCR",
-  // "visits"}). An error reply becomes a DatabaseError. Subscriptions fail with kRefused. Each call
+  // Executes a Redis command, such as {"INCR", "visits"}, and returns its reply. docs/commands.md lists the commands. An error reply becomes a DatabaseError. Subscriptions fail with kRefused. Each call
   // has a new session, so SELECT, WATCH and MULTI do not affect the next one.
   Result<resp::Value> command(const std::vector<std::string_view>& words) {
     return run_and_wait<resp::Value>([&](auto done) { command(words, std::move(done)); });

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv.hpp - runs the commands about keys: how a write becomes a log entry, and is applied.
+// seshat/kv.hpp - turns a write command into a log entry, and applies the commands of entries.
 //
-//   SET k v ──> check_write(): arguments are right ──> operation_of() ──> log entry
-//   log entry ──> apply_command(): the same table, on every replica ──> Outcome ──> reply_outcome()
+//   SET k v ──> check_write(): validates the arguments ──> operation_of() ──> log entry
+//   log entry ──> apply_command(): runs on every replica ──> Outcome ──> reply_outcome()
 //
-// The table of these commands is in kv/commands.hpp.
+// kv/commands.hpp has the table of all commands that access keys.
 //
-// Threads: apply_command() runs where entries are applied; everything else on any thread.
+// Threads: only the thread that applies entries calls apply_command(); any thread calls the rest.
 #ifndef SESHAT_KV_HPP
 #define SESHAT_KV_HPP
 
@@ -91,12 +91,10 @@ inline constexpr std::string_view kReadTooLarge =
 // has selected. If `is_urgent`, slow checks may be left until the entry is applied.
 [[nodiscard]] std::string check_write(const Command& command, Args args, const Limits& limits,
                                       std::uint32_t database = 0, bool is_urgent = false);
-// The maximum number of keys in a DEL that is logged in the compact form, which is applied without
-// a work limit. A DEL with more keys is logged as a general command, which has a work limit.
+// The maximum number of keys in a DEL that is logged as OperationType::kDelete. That type has no work limit, so a DEL with more keys is logged as kCommand instead.
 inline constexpr std::size_t kMaxPlainKeys = 16;
 // Returns the log operation for a write that has passed check_write(). A simple SET or DEL in
-// database 0 gets a compact type of its own (format/records.hpp). The operation refers to the bytes
-// of `args`, which must outlive it.
+// database 0 gets a compact type of its own (format/records.hpp). The operation refers to the bytes of `args`, so these bytes must outlive the operation.
 [[nodiscard]] Operation operation_of(const Command& command, Args args, const Limits& limits,
                                      std::uint32_t database = 0);
 // Returns whether `operation` is well formed and within `limits`. The leader checks this before it
@@ -104,7 +102,7 @@ inline constexpr std::size_t kMaxPlainKeys = 16;
 [[nodiscard]] bool is_proposable(const Operation& operation, const Limits& limits);
 // Returns whether an `outcome` that another node has sent is well formed. `is_transaction` says
 // whether the operation was a transaction or script. `replies` is the expected number of RESP
-// replies: one for each command of a transaction that touches keys, and otherwise 1.
+// replies: 1 for a single command; for a transaction, the number of its commands that access keys.
 [[nodiscard]] bool is_valid_outcome(const Outcome& outcome, bool is_transaction,
                                     std::size_t replies);
 // =================================================================================================

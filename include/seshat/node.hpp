@@ -1,18 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node.hpp - one node: opens the Raft groups that the map names, and drives them.
+// seshat/node.hpp - one node: opens the Raft groups listed in the shard map, and drives them.
 //
-//   server ──> ClientStore (node/client_store.hpp) ──> Groups (node/groups.hpp) ──> Storage, Network
-//                                                        ^                              │
-//                                                        └──── Inbox (node/inbox.hpp) <─┘
+//   server ──> ClientStore ──> Groups ──> Storage, Network      node/client_store.hpp
+//                                ^               │              node/groups.hpp
+//                                └──── Inbox <───┘              node/inbox.hpp
 //
-// The owner's loop calls tick() every tick_interval_ms(), process_events() when woken, and end_loop_iteration()
-// at the end of each iteration. All results of an iteration are then written to disk together and
-// sent to each peer in one message. New proposals may wait for more of them, until
-// batch_deadline().
+// The event loop that owns the node calls:
+//
+//   tick()                 every tick_interval_ms()
+//   process_events()       when the node has woken the loop
+//   end_loop_iteration()   at the end of each iteration
+//
+// The last call submits the iteration's disk writes together, and sends each peer one combined
+// message. New proposals may be held back until batch_deadline(), to form a larger batch.
 //
 // Start:   node/open.hpp opens a node over RocksDB and gRPC. The simulator passes its own
 //          NodeEnvironment.
-// Threads: the loop makes every call. Storage and network answer through the mailbox.
+// Threads: the event loop makes every call. Storage and network post their results to a mailbox.
 // Needs:   the headers of node/, cluster/ and kv/, config.hpp. Neither RocksDB nor gRPC.
 #ifndef SESHAT_NODE_HPP
 #define SESHAT_NODE_HPP
@@ -46,7 +50,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   // Returns the node's components, so that the simulator can check them.
   [[nodiscard]] const node_info::NodeComponents& components() const { return view_.components(); }
 
-  // ---- the event loop
+  // ---- The event loop
   void tick() override;
   void end_loop_iteration() override;
   [[nodiscard]] std::uint64_t tick_interval_ms() const override {
@@ -75,7 +79,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   [[nodiscard]] bool check_pending_elections() override { return store_.check_pending_elections(); }
   [[nodiscard]] bool end_write_pause() override { return store_.end_write_pause(); }
 
-  // ---- the server and operators
+  // ---- The server and operators
   void set_remote_reader(RemoteReader* reader) override { store_.set_remote_reader(reader); }
   void start_background_save() override { background_save_->begin(); }
   [[nodiscard]] const SaveStatus& save_status() const override {
@@ -107,7 +111,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   // Returns the object that records Raft events for request traces.
   [[nodiscard]] RaftRecorder& raft_recorder() override { return raft_recorder_; }
 
-  // ---- stopping
+  // ---- Stopping
   void begin_shutdown() override {
     // Tell the peers at once that this node is stopping, so that they do not transfer leadership
     // back to it.
@@ -175,7 +179,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   void tick_placement();
   // Notifies this node's components of the shards whose replica or remote leader has changed.
   void refresh_placement();
-  // Records the fatal error `what`, logs it under `headline`, and fails all pending requests.
+  // Records the fatal error in `what`, logs it with the message `headline`, and fails all pending requests.
   void fail_fatally(std::string what, std::string_view headline);
   void log_status_changes();
   // Sends this node's status to its peers. Stops the node if its data differs from the other
@@ -253,9 +257,8 @@ class Node final : public LocalNode, private LeadershipObserver {
 
   NullTransport null_transport_;
   KeyEventClasses key_event_classes_ = 0;
-  std::vector<std::function<void()>>
-      drained_events_;  // buffer into which process_events() takes mailbox events
-  std::map<GroupId, NodeId> last_known_leaders_;  // last known leader of each group; 0: none
+  std::vector<std::function<void()>> drained_events_;  // reused by process_events()
+  std::map<GroupId, NodeId> last_known_leaders_;       // 0: no leader
   std::uint64_t next_status_report_ms_ = 0;
   // The time until which this node reports a stalled disk, so that it is not chosen to lead again.
   std::uint64_t leadership_cooldown_end_ms_ = 0;

@@ -6,28 +6,27 @@
 //                                [                 ] <── keepalive
 //   on_frame() <──────────────── [ B's stream to A ] <─ flush() ─ queue <─ send()
 //
-// Each node connects to every other node. A stream starts with a handshake: the dialing node sends
-// Hello, and the owner of the listening node accepts or refuses it (on_hello). Then the stream
-// carries messages of all groups, from the dialing to the listening node. Messages that are queued
+// Each node dials every other node. A stream starts with a handshake: the dialing node sends Hello,
+// and the listening node accepts or refuses it (PeerEvents::on_hello). The stream then carries the
+// messages of all groups, from the dialing node to the listening node. Messages that are queued
 // during a write form the next frame.
 //
 // Calls (peer/call.hpp), snapshots (peer/snapshot_sender.hpp) and copies of heartbeats
-// (peer/heartbeats.hpp) have connections of their own.
+// (peer/heartbeats.hpp) use separate connections.
 //
-// Order:    messages of one kind and group arrive in order or are lost: when a queue is full, while
-//           the stream is down, or when it breaks. Only Raft messages without entries can overtake
+// Order:    messages of one kind and group arrive in order. They are lost if their queue is full,
+//           or if the stream is down or breaks. Only Raft messages without entries can overtake
 //           others, or arrive twice.
-// Liveness: both ends of a stream send something about twice per liveness timeout, and cancel a
-//           stream that is silent for the whole timeout, whatever TCP reports. While heartbeats
-//           arrive, a frame may take five times as long.
+// Liveness: both ends of a stream send something about twice per liveness timeout. They cancel a
+//           stream that is silent for the whole timeout, whatever TCP reports. While the peer's
+//           heartbeats keep arriving, a frame may take up to five timeouts.
 // Dialing:  attempts are 100 ms to 1 s apart. A peer that connects to this node is dialed at once.
-//           There is one log line when a peer is up, is down, refuses this node or stays
+//           One line is logged when a peer comes up, goes down, refuses this node or stays
 //           unreachable.
-// Security: mutual TLS and a shared secret if PeerOptions::security has them
-//           (peer/credentials.hpp); they protect streams, calls and snapshots. Input is untrusted:
-//           a malformed or oversized frame ends its stream, at most 16 streams may wait for their
-//           handshake, and log lines about such faults are limited to one a second. The number of
-//           connections is limited, too (peer/port.hpp).
+// Security: PeerOptions::security can enable mutual TLS and a shared secret (peer/credentials.hpp).
+//           They protect streams, calls and snapshots. Input is untrusted, so a malformed or
+//           oversized frame ends its stream. At most one such fault is logged per second. At most
+//           16 streams may wait for their handshake, and connections are limited (peer/port.hpp).
 // Threads:  the owner thread calls send, send_status, set_peers and flush; other functions may be
 //           called from any thread. Only start() and the destructor block, and neither may be
 //           called from PeerEvents or a `done` callback. flush() encodes frames and may write to
@@ -35,7 +34,7 @@
 // Needs:    the peer/ folder, cluster/replica.hpp (Transport); libgrpc++.
 //
 //   auto peers = seshat::GrpcNetwork::start({.self = {1}, .listen_addr = "0.0.0.0:7379",
-//                                      .dial = {{{2}, "kv-2:7379"}}}, events, log);
+//                                            .peer_addrs = {{{2}, "kv-2:7379"}}}, events, log);
 //   if (!peers) return report(peers.error());
 //   (*peers)->set_hello(hello);              // dialing begins
 //   (*peers)->set_peers(addresses);          // whenever the members change
@@ -86,7 +85,7 @@ class GrpcNetwork final : public Network {
   // An error says why the address can't be used.
   static Result<std::unique_ptr<GrpcNetwork>> start(PeerOptions options, PeerEvents& events,
                                                     const Logger& log);
-  // Ends all streams and waits until gRPC has released them. That usually takes some 10 ms, or
+  // Ends all streams and waits until gRPC has released them. That usually takes tens of milliseconds, or
   // about a second if a peer does not respond. It also waits for running snapshot I/O and
   // PeerEvents callbacks. No callback is made afterwards.
   ~GrpcNetwork() override;
@@ -97,7 +96,7 @@ class GrpcNetwork final : public Network {
   void set_hello(Hello hello) override;
   void set_security(PeerSecurity security) override;
   void set_peers(const std::map<NodeId, std::string>& dial) override;
-  // Queues a Raft message. If the queue is full or the stream is down, it is dropped and counted.
+  // Queues a Raft message. If the queue is full or the stream is down, the message is dropped and counted.
   void send(GroupId group, raft::Message message) override;
   PeerLink::PushResult send_forwarded(NodeId to, Forwarded forwarded) override {
     return enqueue_message(to, std::move(forwarded));
@@ -185,7 +184,7 @@ class GrpcNetwork final : public Network {
   }
   // Closes the callback queue and joins its thread. Detaches the thread if it does not end in time,
   // which happens when a connection accepts no data and gRPC can't release its call. Detaching is
-  // safe, because the thread uses only the shared Core.
+  // safe, because the thread uses only the shared NetworkCore.
   void stop_callback_thread() {
     core_->callback_queue->close();
     std::unique_lock lock(core_->mutex);
@@ -211,8 +210,8 @@ class GrpcNetwork final : public Network {
   std::thread callback_thread_;
 
   // The members below are used only by the thread that calls send() and flush().
-  std::shared_ptr<const peer_detail::PeerMap> peers_;  // Core::peers, cached to avoid locking
-  std::optional<NodeStatus> last_sent_status_;         // the last status that was sent
+  std::shared_ptr<const peer_detail::PeerMap> peers_;  // core_->peers, cached to avoid locking
+  std::optional<NodeStatus> last_sent_status_;
 };
 
 // =================================================================================================
@@ -314,7 +313,7 @@ inline void tick_all_streams(NetworkCore& core) {
          std::ranges::all_of(core.list_streams(core.incoming_streams), is_established);
 }
 
-// Runs the timer thread, which ticks all streams and dials peers, until Peers is destroyed.
+// Runs the timer thread, which ticks all streams and dials peers, until GrpcNetwork is destroyed.
 inline void run_timer_thread(NetworkCore& core) {
   name_this_thread("peer-timer");
   using SteadyClock = std::chrono::steady_clock;
@@ -328,7 +327,7 @@ inline void run_timer_thread(NetworkCore& core) {
                                   [&] { return core.should_wake_timer || core.is_stopping(); });
     core.should_wake_timer = false;
     lock.unlock();
-    (void)core.now_ms();  // PeerClock loses time unless it is read regularly
+    (void)core.now_ms();  // PauseIgnoringClock loses time unless it is read regularly
     if (const auto now = SteadyClock::now(); now >= due) {
       ticked = now;
       if (!core.is_stopping()) tick_all_streams(core);
@@ -353,7 +352,7 @@ inline void run_callback_thread(NetworkCore& core) {
 
 }  // namespace peer_detail
 
-// ---- Peers --------------------------------------------------------------------------------------
+// ---- GrpcNetwork --------------------------------------------------------------------------------
 
 inline Result<std::unique_ptr<GrpcNetwork>> GrpcNetwork::start(PeerOptions options,
                                                                PeerEvents& events,
@@ -551,7 +550,7 @@ Result<std::unique_ptr<Network>> open_network(const Config& config, const PeerSe
   return std::unique_ptr<Network>(*std::move(peers));
 }
 
-// ---- Requests of other programs -----------------------------------------------------------------
+// ---- Requests from other programs ---------------------------------------------------------------
 
 namespace peer_detail {
 

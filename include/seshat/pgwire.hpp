@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/pgwire.hpp - messages of the PostgreSQL protocol, version 3.
 //
-//   first packet    length (4)  code (4)  ...     a startup, or a request for TLS or to cancel
-//   message         type (1)  length (4)  body    both lengths count themselves
+//   first packet    length (4)  code (4)  ...     a startup, TLS or cancel request
+//   message         type (1)  length (4)  body    each length includes its own 4 bytes
 //
-//   std::string query = pgwire::MessageBuilder().text("SELECT 1").to_message('Q');
+//   std::string query = pgwire::MessageBuilder().add_cstring("SELECT 1").to_message('Q');
 //
 // See https://www.postgresql.org/docs/current/protocol-message-formats.html.
 //

@@ -197,8 +197,7 @@ struct AppendEntries {
   Term prev_log_term;
   Index commit_index;
   std::uint64_t round = 0;  // number of the leader's heartbeat round, for leases and ReadIndex
-  // The index up to which followers may delete their log. No member that the leader can reach needs
-  // these entries.
+  // The index up to which followers may delete their log. No reachable member needs these entries.
   Index compactable_index;
   std::vector<Entry> entries;
   bool asks_for_times = false;  // requests FollowerTimes in the reply; Raft itself ignores it
@@ -209,7 +208,7 @@ struct AppendEntries {
 // The time that a follower took to process an AppendEntries, by its own clock. Used for tracing.
 struct FollowerTimes {
   std::uint32_t held_us = 0;  // time from receiving the entries until the reply; 0: unknown
-  std::uint32_t sync_us = 0;  // time that writing the entries to the disk took
+  std::uint32_t sync_us = 0;  // time spent writing the entries to disk
 };
 
 struct AppendEntriesReply {
@@ -318,8 +317,7 @@ struct ReadResult {
   std::uint64_t round = 0;  // the heartbeat round that confirmed the read; 0 for a lease read
 };
 
-// A request for log entries that a follower needs and that are no longer in memory. Read them from
-// disk, then call fetched().
+// A request to read log entries from disk: a follower needs them, but they are no longer in memory. Pass the entries to fetched().
 struct Fetch {
   NodeId peer;
   Index from;
@@ -562,7 +560,7 @@ class Raft {
   }
   // Returns the index of the entry that set configuration(), or 0 for the founding members.
   [[nodiscard]] Index configuration_index() const { return configurations_.back().index; }
-  // Sets Config::voters, for a node that learns after its start that it is a founder. All founders
+  // Sets Config::voters after construction, if the founding members were not known before. All founders
   // must use the same list. Aborts if the log is not empty.
   void bootstrap(std::vector<NodeId> voters) {
     require(log_.last_index() == Index{}, "a group with entries was bootstrapped");
@@ -647,8 +645,7 @@ class Raft {
 
   // ---- Advanced: lost and deleted data (not in the paper) ---------------------------------------
 
-  // Allows or forbids this node to vote and campaign. Forbid it on a node without data until a
-  // leader has admitted the node: it may have voted before its data was lost.
+  // Allows or forbids this node to vote and campaign. A node without data may have voted before its data was lost. Do not let such a node vote until a leader has admitted it.
   void set_may_vote(bool may_vote) { may_vote_ = may_vote; }
   // Returns whether this node may vote: set_may_vote() allows it, and no data is known to be
   // missing.
@@ -659,7 +656,7 @@ class Raft {
   // Returns the members that have lost acknowledged entries and have not caught up yet. A follower
   // knows this only about itself.
   [[nodiscard]] std::vector<NodeId> members_that_forgot() const;
-  // Begins to delete the data of a node that a committed change has removed from the group. The
+  // Begins to delete this node's data, after its removal from the group has committed. The
   // owner must replace the log and the state machine by an empty state at the returned position,
   // keep term and vote, and call installed(). Returns nullopt if the node leads, has no data, or
   // has unfinished work; call take_ready() first.
@@ -1065,7 +1062,7 @@ class Raft {
   Index term_start_index_;   // index of the no-op that began this leader's term
   std::uint64_t round_ = 0;  // number of the latest heartbeat round sent
   std::deque<Round> unconfirmed_rounds_;
-  // When the latest heartbeat round that a majority has answered was sent.
+  // The send time of the latest heartbeat round that a majority has answered.
   std::uint64_t quorum_round_sent_ms_ = 0;
   std::uint64_t lease_until_ms_ = 0;
   std::uint64_t last_lease_read_ms_ = 0;  // ticked_ms_ at the last successful lease_read()
@@ -1278,9 +1275,7 @@ inline std::uint64_t Raft::max_tick_ms() const {
 
 // Returns the value of ticked_ms_ at which the next heartbeat is due.
 //
-// An idle leader sends heartbeats just often enough that followers keep withholding their votes,
-// and that two fit into an election timeout. An unused lease may expire; the next read then starts
-// a round. All groups of a node send heartbeats at the same multiples of its clock, so that they
+// An idle leader sends as few heartbeats as two rules allow: followers must keep withholding their votes, and two heartbeats must fit into an election timeout. An unused lease may expire; the next read then starts a heartbeat round. All groups of a node send heartbeats at the same multiples of its clock, so that they
 // share one wake-up and one network frame.
 inline std::uint64_t Raft::heartbeat_due_ms() const {
   const bool uses_lease = ticked_ms_ - last_lease_read_ms_ <= kIdleAfterMs;
@@ -1395,9 +1390,7 @@ inline bool Raft::admit_term(std::uint64_t now_ms, const Message& message) {
   return true;
 }
 
-// Rejects a request of an older term, so that its sender learns the current term (§5.1). The reply
-// holds only the term: the sender may lead the current term by now, and would take other fields as
-// the answer to a current request.
+// Rejects a request of an older term, so that its sender learns the current term (§5.1). The sender may lead the current term by now, and could mistake the reply for the answer to a current request. So the reply holds only the term.
 inline void Raft::reply_to_stale_request(const Message& message) {
   if (const auto* vote = std::get_if<RequestVote>(&message.body)) {
     send_when_saved(message.from, RequestVoteReply{false, vote->pre_vote});
@@ -1514,9 +1507,7 @@ inline bool Raft::is_eligible_to_lead() const {
   return may_vote() && may_be_voter() && !disk_stalled() && !installing_snapshot_;
 }
 
-// Returns whether this node is a voter in the last committed configuration or in a later one. A
-// removed node still stands for election while the entry that removed it may be uncommitted: its
-// log may be the only one that is long enough to win and to commit that entry (thesis 4.2.2).
+// Returns whether this node is a voter in the last committed configuration or in a later one. A removed node still stands for election until it knows that its removal has committed. Its log may be the only one that is long enough to win, and to commit the removal (thesis 4.2.2).
 inline bool Raft::may_be_voter() const {
   for (std::size_t i = configurations_.size(); i-- > 0;) {
     if (configurations_[i].configuration.is_voter(config_.id)) return true;
@@ -2150,8 +2141,7 @@ inline void Raft::installed(std::uint64_t) {
 
 // ---- Empty replicas -----------------------------------------------------------------------------
 
-// Turns this removed node into an empty replica, which has no data. It must not vote, because with
-// an empty log it would accept any outdated candidate that still counts it as a voter. The replica
+// Turns this removed node into an empty replica, which has no data. An outdated candidate may still count this node as a voter, and an empty log would never reject that candidate. So an empty replica must not vote. The replica
 // votes again after a leader has added it back and has sent it a snapshot with that membership
 // change.
 inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
@@ -2191,14 +2181,13 @@ inline void Raft::request_snapshot_for_empty_peer(Peer& peer, const AppendEntrie
 // The paper assumes that a disk never loses synced data. If one does, its node could help to elect
 // a leader that lacks committed entries. Only the leader can tell this from a normal restart:
 //
-//   leader                                     member
-//   match_index is 90      ── heartbeat ──>    its log ends at 40
-//   shows_forgetting()     <── refusal ──
-//   restart_replication()  ── catch_up_index ──>  begin_catch_up(): it does not vote
+//   leader                                                member
+//   match_index is 90      ── heartbeat ───────────────>  its log ends at 40
+//   shows_forgetting()     <── refusal ─────────────────
+//   restart_replication()  ── catch_up_index ──────────>  begin_catch_up(): it does not vote
 //                          ── entries, or a snapshot ──>  end_catch_up_if_done()
 //
-// The member's replies still count for leases and for check quorum. They promise only that it will
-// not vote soon, and they keep its leader in office while it catches up.
+// The member's replies still count for leases and for check quorum. This is safe, because there they promise only that the member will not vote soon. The leader thus stays in office while the member catches up.
 
 // Returns whether a refusal proves that the peer has lost entries that it acknowledged. The refusal
 // must answer a round that was sent after the acknowledgement arrived; otherwise it may just be a

@@ -2,7 +2,7 @@
 // seshat/script.hpp - runs scripts as Redis does: Lua 5.1, with the same result on every node.
 //
 //   script::Interpreter lua;
-//   if (lua.problem().empty()) stopped = lua.run({sha1, body, keys, args}, {}, commands, reply);
+//   if (lua.init_error().empty()) stop_reason = lua.run({sha1, body, keys, args}, {}, host, reply);
 //
 // kv/commands/script.hpp uses it for EVAL, kv/commands/function.hpp for FCALL.
 // script/interpreter.hpp explains how scripts are kept from seeing anything that differs between

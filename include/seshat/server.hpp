@@ -6,7 +6,7 @@
 //
 // Build:   with SESHAT_SEPARATE_UNITS, this header does not include the server itself;
 //          src/units/server.cpp does.
-// Threads: run() makes the calling thread the event loop's. The other functions: any thread.
+// Threads: run() runs the event loop on the calling thread. Any thread may call the rest.
 // Needs:   server/redis_server.hpp.
 #ifndef SESHAT_SERVER_HPP
 #define SESHAT_SERVER_HPP
@@ -36,14 +36,14 @@ class Server {
   [[nodiscard]] virtual Result<void> run() = 0;
 
   // ---- For programs that embed the server
-  // Executes `requests` (RESP), and calls `answer` with the replies on the event loop. If the
+  // Executes `requests` (RESP), and passes the replies to `answer`, which runs on the event loop. If the
   // server ends first, `answer` is destroyed without being called.
   virtual void execute(std::string requests, ReplyCallback answer) = 0;
   // Shuts the server down as SIGTERM does, so that run() returns.
   virtual void stop() = 0;
 };
 
-// Calls load_settings(), and also checks client.acl_file, which needs the server's command table.
+// Calls load_settings(), and also checks client.acl_file. That check needs the server's command table.
 template <class = void>
 [[nodiscard]] Settings load_server_settings(const Arguments& arguments,
                                             const Environment& environment);

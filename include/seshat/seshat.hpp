@@ -3,7 +3,7 @@
 //
 // x.hpp is the public header of the folder x/. To use a part, include its public header; open the
 // folder only to work on the part. The folders form layers, listed here from the bottom up. Each
-// uses only the layers above it in this list (scripts/check-layers). See docs/architecture.md.
+// uses only the layers with lower numbers (scripts/check-layers). See docs/architecture.md.
 #ifndef SESHAT_SESHAT_HPP
 #define SESHAT_SESHAT_HPP
 
@@ -26,7 +26,8 @@
 #include "seshat/config/credentials.hpp"  // certificates, keys and secrets from their files
 #include "seshat/format/codec.hpp"        // converts records and operations to bytes and back
 
-// 3. cluster/: Raft groups and members. sql/: PostgreSQL, its replication and its clients. script/: Lua.
+// 3. cluster/: Raft groups and members. sql/: PostgreSQL, its replication and its clients.
+//    script/: Lua.
 #include "seshat/cluster/event_writer.hpp"  // reports the activity of Raft groups as events
 #include "seshat/script.hpp"                // scripts in Lua, as Redis runs them
 #include "seshat/sql.hpp"

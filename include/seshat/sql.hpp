@@ -4,11 +4,11 @@
 //   psql ──> Session ──> on the leader: its PostgreSQL ── WAL ──> sql::Group ──> all nodes
 //                   └──> elsewhere: a tunnel to the leader
 //
-// sql/ has the rules, sql/postgres/ knows PostgreSQL's programs and files, and sql/server/ connects both
-// to clients. See docs/sql.md.
+// sql/ has the replication logic, sql/postgres/ handles PostgreSQL's programs and files, and
+// sql/server/ connects both to clients. See docs/sql.md.
 //
-// Threads: all of this runs on threads of its own. The event loop makes the calls below, and none of
-//          them blocks, except the destructor, which stops PostgreSQL.
+// Threads: the SQL service runs on its own threads. The event loop calls the functions below. Only
+//          the destructor blocks, while it stops PostgreSQL.
 // Build:   with SESHAT_SEPARATE_UNITS, src/units/sql.cpp has the implementation.
 #ifndef SESHAT_SQL_HPP
 #define SESHAT_SQL_HPP
@@ -45,7 +45,7 @@ class SqlServer {
                                  std::function<void(std::string)> done) = 0;
   [[nodiscard]] virtual sql::Metrics metrics() const = 0;
   // Prepares for shutdown: if this node runs the PostgreSQL primary, hands that role to another
-  // node. Call it repeatedly until it returns true, which takes at most 25 seconds.
+  // node. Call it repeatedly. It returns true when the node may stop, after at most 25 seconds.
   [[nodiscard]] virtual bool prepare_stop() = 0;
   // Sets the TLS context for new connections.
   virtual void set_tls(std::shared_ptr<const tls::Context> tls) = 0;

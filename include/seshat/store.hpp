@@ -2,20 +2,14 @@
 // seshat/store.hpp - a node's disk: the logs, votes and state machines of its groups in one
 // RocksDB.
 //
-//              append, cut_log   ┌─────────┐ SyncWAL ── on_synced, on_log_cut, durable mark
-//    loop ───> set_cluster_id ─> │ storage │ ── on_installed
-//      │       install_snapshot  └─────────┘
-//      │                              │ begins due writes
-//      │                              v
-//      │       apply_now ──> buffer ┌────────┐
-//      │                       ^ ─> │ writer │ ── buffer to RocksDB
-//      │               ┌───────┴─┐  └────────┘
-//      └─────> apply ─>│ applier │ ── on_applied
-//                      └─────────┘
-//              fetch ──────────> ┌──────┐ ── on_fetched
-//              read_from_disk ─> │ pool │ ── the caller's work
-//                                └──────┘
-//              brief reads ────> [ readers ] ── the caller's work; rows that the applier will need
+//   the event loop calls   the work runs on                  result
+//   append, cut_log ─────> storage thread ── SyncWAL ──────> on_synced, on_log_cut
+//   install_snapshot ────> I/O pool, then storage thread ──> on_installed
+//   apply ───────────────> the group's applier ────────────> changes in the buffer; on_applied
+//   apply_now ───────────> the event loop itself ──────────> changes in the buffer
+//                          writer thread ──────────────────> the buffer is written to RocksDB
+//   fetch ───────────────> I/O pool ───────────────────────> on_fetched
+//   read_from_disk ──────> key lookup pool, or I/O pool ───> the caller's callback runs
 //
 // Log writes: the storage thread puts all waiting writes of all groups into one RocksDB batch,
 // makes it durable with SyncWAL, and reports it. Writes that arrive in the meantime form the next
@@ -26,22 +20,23 @@
 // three seconds they are written to RocksDB in one batch, with the index they belong to
 // (store/writer.hpp). No sync is needed: after a crash, entries are applied again from the durable
 // log. The event loop applies entries itself if that needs no disk access (apply_now); otherwise
-// the group's applier does. That is a thread of its own, so a slow entry delays neither the log nor
+// the group's applier does. Each applier is a thread, so a slow entry delays neither the log nor
 // another group.
 //
-// Log compaction: a record says where the log now begins. It is written after the applied state up
-// to there, so a power failure never keeps the record and loses the state. Once it is durable, the
-// old entries are deleted (store/compaction.hpp).
+// Log compaction: the store first writes the applied changes of the entries that it will delete.
+// Then it writes a record with the log's new start. In this order, a power failure can't keep the
+// record and lose the changes. Once the record is durable, the entries are deleted
+// (store/compaction.hpp).
 //
-// Snapshots: a received snapshot becomes a new generation of the state, while the old one is still
-// in use. One synced write then switches to it and empties the log. Snapshots are built from a
-// RocksDB checkpoint.
+// Snapshots: a received snapshot is loaded into a new DataGeneration, while the old data stays in
+// use. One synced write then switches to the new generation and empties the log. Snapshots are
+// built from a RocksDB checkpoint.
 //
-// Recovery: after a crash, RocksDB's own log contains a prefix of what was written. open() verifies
-// that nothing is missing that on_synced reported, and fails if something is, for example after bit
-// rot or on a disk that ignores syncs (store/wal.hpp).
+// Recovery: after a crash, RocksDB's own log contains a prefix of what was written. open() checks
+// whether synced writes were lost, and fails if so. That can happen after bit rot, or on a disk
+// that ignores syncs (store/wal.hpp).
 //
-// Failure:  after on_storage_failed, nothing is reported, and no failed operation is repeated.
+// Failure:  no event follows on_storage_failed, and a failed operation is never retried.
 // Threads:  the owner (the event loop) makes all calls, except those marked "any thread"; they
 //           queue their work and return. apply_now() may not be called while entries given to
 //           apply() are in progress. StoreEvents are called on the store's threads, one at a time.
@@ -50,11 +45,11 @@
 //           writer. Reads from disk are limited by the number of clients.
 // Limits:   Writes wait for an fsync or two while a snapshot is installed. The
 //           destructor blocks while the disk is stuck; a process that must end anyway uses _exit.
-//           Records of a newer release that are deep in the data are found only when they are read.
+//           A row in a newer release's format may be detected only when it is read.
 // Needs:    librocksdb.
 //
 //   auto store = seshat::Store::open({.data_dir = "data", .node_id = {1}, .groups = {{0}, {1}}});
-//   if (!store) return dispatch(store.error());
+//   if (!store) return report(store.error());
 //   auto restored = (*store)->restore(seshat::kFirstDataGroup, machine);
 //   (*store)->start(events);
 //   (*store)->append(seshat::kFirstDataGroup, write);     // later: events.on_synced(group, id)
@@ -306,7 +301,7 @@ class Store final : public Storage {
   // run a script that takes an eighth of the node's memory.
   static constexpr std::size_t kMaxApplyingShards = 4;
   static constexpr std::chrono::seconds kHousekeepingInterval{1};
-  // The minimum time between writes of the durable mark, a file that records how much was synced.
+  // The minimum time between writes of the synced sequence file; see record_synced_sequence().
   static constexpr std::chrono::milliseconds kSequenceFileWriteInterval{20};
 
   using Group = StoreGroup;
@@ -330,8 +325,7 @@ class Store final : public Storage {
   }
   void process_queued_work(WorkBatch& round);
   [[nodiscard]] bool write_log(WorkBatch& round);
-  // Marks the store as failed after a write error. Waits for a running sync first, so that a sync
-  // failure that caused the write error is reported instead.
+  // Marks the store as failed after a write error. A failed sync may be the real cause, so the function first lets a running sync finish and report its own error.
   void fail_after_write_error(const std::string& what) {
     const std::lock_guard after_the_sync(wal_sync_mutex_);
     report_fatal_error(what);
@@ -419,9 +413,7 @@ class Store final : public Storage {
   // Syncs RocksDB's WAL and reports the writes in `round` as durable. Returns the RocksDB sequence
   // number up to which everything is durable, or 0 if the sync failed.
   [[nodiscard]] std::uint64_t sync_and_report(const WorkBatch& round);
-  // Writes `sequence` to the durable mark: a file that records how far RocksDB is synced, so that
-  // the next start can detect lost data. The mark may safely lag, so on_synced need not wait for
-  // this write.
+  // Writes `sequence` to the synced sequence file. That file records how far RocksDB is synced, so that the next start can detect lost data. The file may safely lag, so on_synced need not wait for this write.
   void record_synced_sequence(std::uint64_t sequence) {
     if (sequence == 0) return;
     const std::lock_guard one_at_a_time(wal_sync_mutex_);
@@ -533,7 +525,7 @@ class Store final : public Storage {
   // Log compactions that wait until RocksDB has the applied changes.
   std::vector<LogCompaction> pending_log_compactions_;
   SteadyClock::time_point next_wakeup_at_ = SteadyClock::now() + StoreWriter::kIdleWakeInterval;
-  // The synced RocksDB sequence number that is not yet recorded in the durable mark file, or 0.
+  // The synced RocksDB sequence number that is not yet in the synced sequence file, or 0.
   std::uint64_t unrecorded_synced_sequence_ = 0;
   SteadyClock::time_point next_sequence_write_at_;
 
@@ -544,7 +536,7 @@ class Store final : public Storage {
 
   std::atomic<bool> has_unsynced_data_{false};  // asks the housekeeping thread to sync the WAL
 
-  // Held from the start of a WAL sync until it is reported. Also guards the durable mark file.
+  // Held from the start of a WAL sync until it is reported. Also guards the synced sequence file.
   std::mutex wal_sync_mutex_;
 
   StoreEventDispatcher event_dispatcher_;  // delivers events to the owner's StoreEvents
@@ -860,7 +852,7 @@ inline std::uint64_t Store::sync_and_report(const WorkBatch& round) {
   return sequence;
 }
 
-// ---- The pool -----------------------------------------------------------------------------------
+// ---- The I/O pool -------------------------------------------------------------------------------
 
 // Reads log entries on a pool thread. This is safe because the entries are already applied, so they
 // are on disk and can't change.
@@ -918,7 +910,7 @@ inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> 
     const rocksdb::Status status = incoming->ingest(db(), (*next)->column_family());
     if (!status.ok())
       return report_fatal_error("a snapshot could not be installed: " + status.ToString());
-    // Post the installation via the applier, so that it first finishes the entries it is applying.
+    // Queue the installation from the apply thread, so that entries in progress are applied first.
     group.apply_thread.post(
         [this, work = SnapshotInstall{&group, std::move(*next)}] { work_queue_.add(work); });
   });

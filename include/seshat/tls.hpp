@@ -3,7 +3,7 @@
 //
 //   socket ── encrypted ──> Session::decrypt() ──> plain text ──> application
 //   socket <── encrypted ── Session::encrypt() <── plain text <── application
-//          <── pending_output() ─────┘ messages of the handshake
+//   socket <── handshake ── Session::pending_output()
 //
 // A Context holds what all connections of a port share: certificate, private key and trusted
 // authorities. A Session is the state of one connection. The application reads and writes its
@@ -96,7 +96,7 @@ class Context {
   [[nodiscard]] std::optional<PemFileProblem> expiry_warning() const { return expiry_warning_; }
   // Returns when our certificate expires, in seconds since 1970, or 0 without a certificate.
   [[nodiscard]] std::int64_t expires_at_secs() const { return expires_at_secs_; }
-  // Verifies our own certificate against Files::ca_certificates, as other nodes will. Returns the reason
+  // Verifies our own certificate against PemFiles::ca_certificates, as other nodes will. Returns the reason
   // if that fails, and nullopt otherwise.
   [[nodiscard]] std::optional<std::string> why_not_signed_by_authority() const;
   // Returns OpenSSL's SSL_CTX.
@@ -138,7 +138,7 @@ class Session {
   // and grows if necessary. A client begins the handshake by passing an empty `sealed`.
   template <class Bytes>
   [[nodiscard]] Status decrypt(std::string_view sealed, Bytes& plain, std::size_t& end);
-  // Encrypts `bytes` in place, and moves any pending pending_output() in front of them. Requires
+  // Encrypts `bytes` in place, and moves any pending_output() in front of them. Requires
   // is_established(). Returns false if the session has failed.
   [[nodiscard]] bool encrypt(std::string& bytes);
   // Returns the pending handshake messages and alerts. The caller must send and remove them;

@@ -5,7 +5,7 @@
 //   #if SESHAT_VERSION_MAJOR >= 1          for the preprocessor
 //
 // Versions follow semantic versioning (semver.org). Whenever a format on disk or between nodes
-// changes, the version changes, too, also between releases (format/releases.hpp).
+// changes, so does the version, even between releases (format/releases.hpp).
 //
 // Threads: any. Copy: this file alone; it needs only the standard library.
 #ifndef SESHAT_VERSION_HPP

@@ -1,16 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/admin/browser_access.hpp - what browsers may do: tokens that open an event stream for a
-// short time, and the policy of the page / (Content-Security-Policy).
+// seshat/admin/browser_access.hpp - access control for browsers: short-lived tokens that open an
+// event stream, and the Content-Security-Policy of the cluster's web page.
 //
-//   "1766313600.9f86d081..."     the end of its validity, in seconds since 1970, and a signature
+//   "1766313600.9f86d081..."     a token: its expiry (Unix time in seconds), a dot, a signature
 //
 // A browser can't send a password with an event stream (EventSource), only a URL. URLs end up in
-// histories and logs, so they must not contain the password. A token in a URL is worthless after a
-// minute.
+// histories and logs, so they must not contain the password. The URL carries a token instead, which expires after a minute.
 //
 // The key of the signature (HMAC-SHA-256) is derived from the password that all nodes share. So each
-// node accepts the tokens of the others without asking them. With an old token, an attacker could
-// check guesses of the password. Deriving the key takes kPbkdf2Iterations steps, which makes each guess slow.
+// node accepts the tokens of the others without asking them. An attacker could use an old token to test password guesses offline. To make each guess slow, deriving the key takes kPbkdf2Iterations steps.
 //
 // Threads: none inside. Needs: GnuTLS, which libmicrohttpd uses, too.
 #ifndef SESHAT_ADMIN_BROWSER_ACCESS_HPP
@@ -148,8 +146,7 @@ inline std::string sha256_base64(std::string_view text) {
 }
 
 // Returns the value of the Content-Security-Policy header. The policy lets the page connect to
-// `members`, the HTTP addresses of all nodes. A policy can't name an IPv6 address, so such an
-// address makes it allow every host.
+// `members`, the HTTP addresses of all nodes. A policy can't name an IPv6 address. So if a member has one, the policy allows every host.
 [[nodiscard]] inline std::string content_security_policy(std::string_view script_hashes,
                                                          const std::vector<std::string>& members,
                                                          bool has_tls) {

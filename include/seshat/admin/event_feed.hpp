@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/admin/event_feed.hpp - events on their way from the event loop to the streams of browsers.
 //
-//   event loop ── write() ──> [ arriving ] ── collect_new_events() ──> [ kMaxBatches batches ] ──> read() of each
-//                                                                                    stream
+//               write()                collect_new_events()                      read()
+//   event loop ────────> [ incoming ] ─────────────────────> [ recent batches ] ───────> streams
 //
 // All streams share the batches, so a stream costs little memory. A stream that is too slow misses
-// events, and continues with an overview: events that describe the whole state.
+// events. It continues at the latest state dump, a series of events that describe the whole state.
 //
-// Bounds:  kMaxBatchBytes for each batch. If the reader does not collect_new_events() in time, further events are
-//          left out. Streams are told how many they have missed.
-// Threads: write() and begin_state_dump() on one thread, everything else on another. Neither ever
-//          waits long for the other: both hold the lock only to add a line or to swap two pointers.
+// Bounds:  the feed keeps kMaxBatches batches. Once kMaxBatchBytes are waiting to be collected,
+//          further events are dropped. Each stream gets a notice with the number of missed events.
+// Threads: one thread calls write() and begin_state_dump(), and another calls everything else.
+//          Neither waits long: both hold the lock only to add a line or to swap two vectors.
 #ifndef SESHAT_ADMIN_EVENT_FEED_HPP
 #define SESHAT_ADMIN_EVENT_FEED_HPP
 
@@ -54,8 +54,8 @@ class EventFeed {
     incoming_batches_.back().end_event = number + 1;
   }
 
-  // Marks the start of an overview, a series of events that describe the whole current state. A new
-  // stream starts reading at the latest overview.
+  // Marks the start of a state dump, a series of events that describe the whole current state. A new
+  // stream starts reading at the latest state dump.
   void begin_state_dump() {
     const std::lock_guard lock(mutex_);
     if (incoming_bytes_ > kMaxBatchBytes) return;
@@ -104,8 +104,7 @@ class EventFeed {
     std::uint64_t next_event_number_ = 0;
   };
 
-  // Returns the cursor for a new stream. It points at the latest overview (a description of the
-  // whole state), or at the end of the feed if that overview was already discarded.
+  // Returns the cursor for a new stream. It points at the latest state dump, or at the end of the feed if that dump was already discarded.
   [[nodiscard]] Cursor make_cursor() const {
     Cursor cursor;
     cursor.next_batch_number_ = state_dump_batch_number_ >= first_batch_number_

@@ -3,15 +3,15 @@
 //
 //   accept ──> read the request ──> refuse, or show the page ──> send ──> close
 //                                        │         ^
-//                                        v         │ publish_metrics(), or kMetricsTimeoutMs have passed
+//                                        v         │ publish_metrics(), or kMetricsTimeoutMs
 //                                   wait for metrics
 //
-// Bounds:  the size of a request, and the time from accept to close: a client that exceeds one is
-//          disconnected. The number of connections: a new one replaces an older one
-//          (base/unauthenticated.hpp), so probes always get through. Event streams are not replaced, and
-//          may be half of the connections.
-// Threads: one, which makes all calls to libmicrohttpd. Functions of HttpEndpoint only store values
-//          and wake it.
+// Bounds:  a client is disconnected if its request is too large or it stays connected too long.
+//          Near the connection limit, a new connection evicts an older one, so that health probes
+//          always get through (base/unauthenticated.hpp). Event streams are never evicted, but may
+//          use only half of the limit.
+// Threads: the server's own thread makes all calls to libmicrohttpd. The functions of HttpEndpoint
+//          only store values and wake that thread.
 // Needs:   admin.hpp, base/clock.hpp; libmicrohttpd 0.9.73 or newer, with GnuTLS.
 #ifndef SESHAT_ADMIN_HTTP_SERVER_HPP
 #define SESHAT_ADMIN_HTTP_SERVER_HPP
@@ -65,11 +65,13 @@ namespace seshat {
 //
 //   open() ──> MHD_Response ── on_stream_read() ──> browser
 //                                │ ^
-//     suspended: has read all    v │ deliver_events(): new events, or a comment after kKeepaliveInterval
+//           nothing left to send │ │ deliver_events(): new events, or a keepalive
+//                                v │
+//                             suspended
 //
 // The events are server-sent events
 // (https://html.spec.whatwg.org/multipage/server-sent-events.html). A browser that reads nothing
-// for kStallTimeout is disconnected. Until then it keeps its buffers, and misses events
+// for kStallTimeout is disconnected. Until then, its stream stays open but may miss events
 // (admin/event_feed.hpp).
 class EventStreams {
  public:
@@ -266,7 +268,6 @@ class HttpServer final : public HttpEndpoint {
     wake();
   }
 
-  // Sets the HTTP addresses of all nodes of the cluster.
   void set_member_addresses(std::vector<std::string> addresses) override {
     const std::lock_guard lock(mutex_);
     access_rules_.member_addresses = std::move(addresses);
@@ -293,8 +294,7 @@ class HttpServer final : public HttpEndpoint {
     MHD_Connection* connection;
     MHD_socket socket;
     Clock::time_point deadline;  // when the client is disconnected
-    std::optional<Clock::time_point> metrics_wait_started_at =
-        {};  // set if the request had to wait
+    std::optional<Clock::time_point> metrics_wait_started_at = {};
   };
   struct ResponseDeleter {
     void operator()(MHD_Response* response) const { MHD_destroy_response(response); }
@@ -663,7 +663,7 @@ class HttpServer final : public HttpEndpoint {
   }
 
   // Adds the CORS headers that let `origin` read the response. check_request() has checked the origin.
-  // Allow-Credentials is needed for client certificates, too.
+  // Browsers count client certificates as credentials, so Allow-Credentials is needed as well.
   static void add_cors_headers(const Response& response, std::string_view origin) {
     if (origin.empty()) return;
     add_header(response, "Access-Control-Allow-Origin", origin);
@@ -691,10 +691,9 @@ class HttpServer final : public HttpEndpoint {
   HttpsFiles tls_files_;
   BootClock clock_;
   std::list<Client> clients_;
-  UnauthenticatedConnections
-      evictable_clients_;  // all clients except event streams and disconnected ones
+  UnauthenticatedConnections evictable_clients_;  // excludes streams and disconnected clients
   UnauthenticatedConnections::Id last_client_id_ = 0;
-  std::vector<Client*> clients_awaiting_metrics_;  // clients that wait for metrics, oldest first
+  std::vector<Client*> clients_awaiting_metrics_;  // oldest first
   PublishedMetrics latest_metrics_;
   bool has_requested_metrics_ = false;                // metrics were requested and have not arrived
   std::map<const Page*, Response> cached_responses_;  // responses rendered from `latest_metrics_`

@@ -9,7 +9,7 @@
 //
 // docs/monitoring.md explains the metrics.
 //
-// Threads: a ServerMetrics does not change once it is published; any thread may call render_metrics_page().
+// Threads: a published ServerMetrics never changes, so any thread may call render_metrics_page().
 // Needs:   base/histogram.hpp, node/metrics.hpp.
 #ifndef SESHAT_ADMIN_METRICS_HPP
 #define SESHAT_ADMIN_METRICS_HPP
@@ -41,8 +41,8 @@
 namespace seshat {
 
 struct CommandMetrics {
-  std::string_view name;           // points into the command table, which is never freed
-  Histogram durations;             // durations of the command's calls
+  std::string_view name;  // points into the command table, which is never freed
+  Histogram durations;
   std::uint64_t failed_calls = 0;  // number of calls that replied with an error
 
   void add(const CommandMetrics& other) {
@@ -67,8 +67,7 @@ struct ServerMetrics {
   std::uint64_t requests_in_flight = 0;
   std::uint64_t keyspace_hits = 0;
   std::uint64_t keyspace_misses = 0;
-  std::uint64_t subscribed_channels_and_patterns =
-      0;                                 // channels, patterns and shard channels with subscribers
+  std::uint64_t subscribed_channels_and_patterns = 0;  // includes shard channels
   std::uint64_t messages_delivered = 0;  // Pub/Sub messages sent to clients of this node
 
   std::uint64_t clients = 0;
@@ -199,11 +198,9 @@ inline double process_cpu_secs() {
 #endif
 }
 
-// The maximum numbers of Raft groups, peers and commands that get their own Prometheus label.
+// The maximum numbers of Raft groups, peers and commands that get their own Prometheus label. The busiest are chosen, and the rest are added up as "other".
 inline constexpr std::size_t kMaxLabeledGroups = 10;
-// Only this many peers, the busiest, get their own Prometheus label. The rest count as "other".
 inline constexpr std::size_t kMaxLabeledPeers = 50;
-// The maximum number of commands that get their own time series.
 inline constexpr std::size_t kMaxLabeledCommands = 150;
 
 // Check that the page stays below kMaxSeries time series. Each command has two counters and a
@@ -250,7 +247,6 @@ class MetricsPage {
                            [](const GroupMetrics& group) { return group.commit_index; });
   }
 
-  // Writes all metrics in Prometheus' text format.
   void write() {
     write_group_metrics();
     write_request_metrics();
@@ -282,7 +278,6 @@ class MetricsPage {
     }
   }
 
-  // Writes the metrics about client requests.
   void write_request_metrics() {
     std::vector<LabeledMetrics<CommandMetrics>> commands;
     commands.reserve(metrics_.commands.size());
@@ -417,7 +412,6 @@ class MetricsPage {
                   store.block_cache_misses);
   }
 
-  // Writes the metrics about client connections and their traffic.
   void write_client_metrics() {
     write_gauge("seshat_clients", "Connected clients", metrics_.clients);
     write_gauge("seshat_blocked_clients", "Clients that wait for elements, as after BLPOP",

@@ -1,27 +1,27 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/admin/pages.hpp - the pages of the HTTP endpoint, and who may see them.
 //
-//   HttpRequest ──> check_request() ──> find_page() ──> Page::render(PageContext) ──> PageResponse
+//   HttpRequest ──> find_page() ──> check_request() ──> Page::render(PageContext) ──> PageResponse
 //
 //   /live      Does this process work? 503 if its event loop hangs: restart it.
 //   /health    Does this node reach a majority?
 //   /ready     Can this node serve clients now?
 //   /sql       Can it serve SQL clients now?
 //   /metrics   for Prometheus (admin/metrics.hpp)
-//   /          the cluster at work, as a page for people
-//   /events    what it shows: a stream of events (admin/http_server.hpp)
-//   /token     opens the streams of all nodes for a minute (admin/browser_access.hpp)
+//   /          a web page that shows the cluster at work
+//   /events    the stream of events that feeds this web page (admin/http_server.hpp)
+//   /token     a one-minute token for the event streams of all nodes (admin/browser_access.hpp)
 //
-// A new page is one row in kPages and one function.
+// To add a page, write one function and add a row to kPages.
 //
-// Browsers: a web site that the operator visits can make the browser send requests to this endpoint.
-// - It can't read the answers: browsers allow that only to pages of this node and, for /events and
-//   /token, of the other members.
-// - It can't make its own name point to this machine (DNS rebinding): the Host that a request names
-//   must be an address or a name of this node.
-// - It can't show the page / in a frame, to make people click in it.
-// - It can use up connections and, in old browsers, event streams. Both are bounded, so the node and
-//   its clients notice nothing, but probes may fail while it does so.
+// Browsers: a hostile web site can make the operator's browser send requests to this endpoint.
+// - The site can't read the responses. Only this node's own web page can; the pages of other
+//   members can also read /events and /token.
+// - The site can't use DNS rebinding, because the Host header must be an IP address or a name of
+//   this node.
+// - The site can't embed the web page in a frame (clickjacking).
+// - The site can use up connections and, in old browsers, event streams. Both are bounded, so
+//   database clients are not affected. Health probes may fail during such an attack.
 //
 // Threads: any; these are pure functions.
 // Needs:   admin/metrics.hpp, config/keys.hpp, base/crypto.hpp.
@@ -47,7 +47,7 @@ namespace seshat {
 struct PageResponse {
   unsigned status = 200;
   std::string body;
-  std::string content_security_policy = {};  // the header Content-Security-Policy; empty: none
+  std::string content_security_policy = {};  // empty: the header is not sent
 };
 
 struct HttpRequest {
@@ -98,7 +98,7 @@ struct Page {
   Audience audience;
   RequiredInput required_input;  // the part of PageContext that must be filled in for this page
   std::string_view content_type;
-  PageResponse (*render)(const PageContext& view);  // renders the page; null for an event stream
+  PageResponse (*render)(const PageContext& view);  // null for an event stream
 
   [[nodiscard]] bool is_event_stream() const { return render == nullptr; }
 };
@@ -116,7 +116,6 @@ inline constexpr std::uint64_t kTokenLifetimeSecs = 60;
 
 namespace pages {
 
-// The Content-Type values of the pages.
 inline constexpr std::string_view kTextContentType = "text/plain; charset=utf-8";
 inline constexpr std::string_view kPrometheusContentType =
     "text/plain; version=0.0.4; charset=utf-8";
@@ -161,8 +160,7 @@ inline PageResponse render_readiness(const PageContext& view) {
   return unavailable_response("this node is catching up: " + behind);
 }
 
-// Answers /sql: 200 if this node can serve SQL clients. The page needs no password, so it leaves
-// the details of a failure to `seshat sql status`.
+// Answers /sql: 200 if this node can serve SQL clients. The page needs no password, so it does not reveal the details of a failure. `seshat sql status` shows them.
 inline PageResponse render_sql_readiness(const PageContext& view) {
   if (view.metrics == nullptr) return no_metrics_response(view);
   if (view.metrics->is_stopping) return unavailable_response("this node is stopping");
@@ -173,13 +171,11 @@ inline PageResponse render_sql_readiness(const PageContext& view) {
   return {200, sql->is_primary ? "ready, primary\n" : "ready\n"};
 }
 
-// Answers a request for the Prometheus metrics page.
 inline PageResponse render_metrics(const PageContext& view) {
   if (view.metrics == nullptr) return no_metrics_response(view);
   return {200, render_metrics_page(*view.metrics)};
 }
 
-// Serves the HTML page that shows the cluster.
 inline PageResponse render_cluster_page(const PageContext& view) {
   return {200, std::string(view.cluster_page), view.content_security_policy};
 }
@@ -293,9 +289,7 @@ inline std::string decode_basic_auth(std::string_view header) {
 }  // namespace admin_detail
 
 // Checks a request against the access rules. Returns the error response, or nullopt if the request
-// is allowed. The Host check against DNS rebinding is skipped in two cases: there is no Host header
-// (HTTP/1.0, which browsers do not use), or the request has the password (which a browser sends
-// only to the site that it was entered for).
+// is allowed. The Host header is checked to prevent DNS rebinding. A request without that header is exempt, because browsers always send it. A request with the password is exempt too, because a browser sends a password only to the site where the user entered it.
 [[nodiscard]] inline std::optional<PageResponse> check_request(const HttpRequest& request,
                                                                const Page* page,
                                                                const HttpAccessRules& access) {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/backup/disk_file.hpp - files and pipes from which and to which backups are copied.
+// seshat/backup/disk_file.hpp - blocking I/O on local files and pipes, for backups.
 //
-//   AtomicFile    NAME.partial ── fsync, rename ──> NAME, which is complete from the start
+//   AtomicFile    NAME.partial ── fsync, rename ──> NAME, which is never seen half-written
 //
 // An older file of the same name stays until the new one is complete.
 //
@@ -157,7 +157,7 @@ class AtomicFile {
     if (std::filesystem::is_directory(path, ignored)) {
       return Error{path + " is a directory: name a file in it"};
     }
-    // Refuse special files: commit() would replace /dev/null or /dev/stdout for the whole machine.
+    // Refuse special files. Otherwise the rename in commit() could replace /dev/null or /dev/stdout for the whole machine.
     const std::filesystem::file_status status = std::filesystem::symlink_status(path, ignored);
     if (std::filesystem::exists(status) && !std::filesystem::is_regular_file(status)) {
       return Error{path +
@@ -216,7 +216,6 @@ class AtomicFile {
   FileHandle file_;
 };
 
-// A byte buffer that is stored in a temporary file.
 class TempFileBuffer {
  public:
   [[nodiscard]] Result<void> append(std::string_view bytes) {

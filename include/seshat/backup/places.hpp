@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/backup/places.hpp - reads, writes and lists backups: as files, in pipes ("-"), or at URLs.
+// seshat/backup/places.hpp - reads, writes and lists backups in files, pipes ("-") and at URLs.
 //
 // Threads: one owner for each object; every function blocks its caller.
 #ifndef SESHAT_BACKUP_PLACES_HPP
@@ -57,8 +57,7 @@ class InputFile {
     return buffered_bytes + *got;
   }
 
-  // Restarts reading at the first byte. To read a pipe or a URL twice, also call rewind() before
-  // the first read(). That call copies the input to a temporary file.
+  // Restarts reading at the first byte. A pipe or a URL can't seek, so the first rewind() copies it to a temporary file. For such an input, call rewind() once before the first read().
   [[nodiscard]] Result<void> rewind() {
     if (Result<void> copied = size_bytes_ == 0 ? copy_to_temporary_file() : Result<void>(); !copied)
       return copied;

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/backup/rclone.hpp - runs rclone, which reaches object storage for us (https://rclone.org).
+// seshat/backup/rclone.hpp - accesses object storage by running rclone (https://rclone.org).
 //
 //   s3://bucket/path  gs://bucket/path  azure://container/path   credentials from the environment
-//   rclone://remote/path                                         a remote of `rclone config`
+//   rclone://remote/path                                         a remote from `rclone config`
 //
 // Threads: one owner; every function blocks its caller.
 #ifndef SESHAT_BACKUP_RCLONE_HPP
@@ -42,8 +42,7 @@ namespace seshat::backup {
   return Error{"a URL must begin with s3://, gs://, azure:// or rclone://"};
 }
 
-// An rclone child process. Its stdin and stdout are one socket rather than pipes, so that a write
-// after it has exited raises no SIGPIPE.
+// An rclone child process. Its stdin and stdout are one socket rather than pipes, so that writing to an rclone that has exited raises no SIGPIPE.
 class Rclone {
  public:
   static constexpr std::string_view kNotFoundMessage = "there is no such file or folder";

@@ -2,39 +2,38 @@
 // seshat/backup/rdb_codec.hpp - the numbers, strings and plain values of RDB files and DUMP.
 //
 //   a length   00xxxxxx                    6 bits
-//              01xxxxxx X                  14 bits, the highest first
-//              10000000 XXXX               32 bits, the highest byte first
-//              10000001 XXXXXXXX           64 bits, the highest byte first
+//              01xxxxxx X                  14 bits, big-endian (x is a bit, X is a byte)
+//              10000000 XXXX               32 bits, big-endian
+//              10000001 XXXXXXXX           64 bits, big-endian
 //
 //   a string   length bytes
-//              11000000 X                  a number of 8 bits, whose decimal digits are the string
-//              11000001 XX                 16 bits, the lowest byte first
-//              11000010 XXXX               32 bits, the lowest byte first
+//              11000000 X                  an 8-bit integer; the string is its decimal form
+//              11000001 XX                 16 bits, little-endian
+//              11000010 XXXX               32 bits, little-endian
 //              11000011 length length bytes
-//                                          compressed by LZF: the sizes with and without compression
+//                                          LZF: compressed size, original size, compressed data
 //
-//   a value    1 list, 2 set               the number of elements, each as a string
-//              4 hash                      the number of fields, each as two strings
-//              5 sorted set                the number of members, each as a string and a score of 8 bytes
+//   a value    1 list, 2 set               count; then a string for each element
+//              4 hash                      count; then two strings for each field
+//              5 sorted set                count; then a string and an 8-byte score for each member
 //              245 library                 the code of a library of functions, as a string
 //
 // Seshat writes only these plain encodings, which every release since Redis 5 reads. For hashes
 // whose fields expire, it writes the encoding of Redis 7.4 (backup/rdb_value.hpp). Redis itself
 // packs the elements of small collections into one string:
 //
-//   intset      4 bytes: 2, 4 or 8; 4 bytes: how many; so many integers of that size
-//   listpack    4 bytes: its size; 2 bytes: how many elements; elements; ff
-//   ziplist     4 bytes: its size; 4 bytes; 2 bytes: how many; elements; ff
-//   zipmap      1 byte; fields and values; ff
+//   intset      integer size (4 bytes: 2, 4 or 8); count (4 bytes); the integers
+//   listpack    total size (4 bytes); count (2 bytes); the elements; 0xff
+//   ziplist     total size (4 bytes); tail offset (4 bytes); count (2 bytes); the elements; 0xff
+//   zipmap      count (1 byte); fields and values; 0xff
 //
-// Numbers in them are little-endian. Nothing here trusts a length.
+// The numbers in these headers are little-endian. Every length is checked before it is used.
 //
 // After the first error, every function of RdbInput returns 0 or nothing. So a caller can read
-// several parts and check once. Loops over a count from the file must check is_valid() in each
-// round.
+// several parts and check once. Loops over a count from the file must check is_valid() in each iteration.
 //
-// Memory:  64 kB, and the string that is read. It grows with the bytes that are really there,
-//          whatever length the file claims.
+// Memory:  a 64 kB buffer, plus the string being read. That string grows only as bytes arrive, so a
+//          false length in the file can't cause a large allocation.
 // Threads: none inside; one owner.
 #ifndef SESHAT_BACKUP_RDB_CODEC_HPP
 #define SESHAT_BACKUP_RDB_CODEC_HPP
@@ -471,7 +470,6 @@ class RdbInput {
     if (!got) fail(got.error());
   }
 
-  // The callback that supplies the input bytes.
   Read read_callback_;
   const std::uint64_t max_string_size_bytes_;
   std::optional<Error> first_error_;
@@ -512,12 +510,11 @@ inline void append_rdb_library(std::string_view code, std::string& out) {
 
 // Returns the RDB type byte for values of `type`.
 [[nodiscard]] inline char rdb_type_byte(RecordType type) {
-  constexpr std::array<char, 9> kRdbTypeBytes = {0, 0, 4, 1, 2, 5, 19, 0, 24};  // indexed by Type
+  constexpr std::array<char, 9> kRdbTypeBytes = {0, 0, 4, 1, 2, 5, 19, 0, 24};  // by RecordType
   return kRdbTypeBytes.at(static_cast<std::size_t>(type));
 }
 
-// Appends the RDB header of a collection with `count` elements. RDB stores the expiry of a hash
-// field as (time - base + 1), so this writes a base of 1 ms, which leaves the times unchanged.
+// Appends the RDB header of a collection with `count` elements. A hash with expiring fields also gets a base time. RDB stores each expiry as (time - base + 1), so a base of 1 leaves the times unchanged.
 inline void append_rdb_collection_header(RecordType type, std::uint64_t count, std::string& out) {
   if (type == RecordType::kExpiringHash) append_little_endian(out, 1, 8);
   append_rdb_length(count, out);

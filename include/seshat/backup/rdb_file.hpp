@@ -2,25 +2,24 @@
 // seshat/backup/rdb_file.hpp - reads and writes the keys and functions of an RDB file of Redis.
 //
 //   "REDIS0010" or "VALKEY080"             the digits are the version of the format
-//   250 name value                         facts about the file, such as when it was made
+//   250 name value                         an aux field: metadata, such as the creation time
 //   254 length                             the following keys are in this database
 //   253 4 bytes, or 252 8 bytes            the next key expires at this time, in seconds or ms
 //   0 to 243, key, value                   the type of the value, and its contents
 //   245 code                               a library of functions
 //   255 8 bytes                            the end, and a CRC-64 of everything before it (0: none)
 //
-// Seshat lacks arrays and the types of modules. Their values are skipped and counted, and the end of the file
-// is an error that lists them. So no key is left out silently, and users see all problems at once.
-// Data that modules store outside of keys, and hints for the size of tables and for eviction are
-// skipped.
+// Seshat does not support arrays and module types. RdbReader skips and counts such keys. When it
+// reaches the end of the file, it returns an error that lists their types. So no key is dropped
+// silently, and users see all problems at once. The reader ignores table size hints, eviction
+// hints, and module data that belongs to no key.
 //
-// RdbWriter makes a file that redis-server loads when it starts, since Redis 7.0. Older formats have
-// neither functions nor the counters of streams. Strings are written as they are: Redis compresses
-// its own dumps, but reads both.
+// RdbWriter writes a file that Redis 7.0 or newer can load at startup. Older formats can't store
+// functions or stream counters. Strings are not compressed, because Redis reads both forms.
 //
-// Memory:  to read: as backup/rdb_codec.hpp, with one key and one value, or one packed part of it;
-//          to write: 64 kB, and the largest record; of a stream also 100 entries, and the pending
-//          entries of its groups.
+// Memory:  the reader holds a 64 kB buffer, one key, and one string or batch of elements.
+//          The writer holds a 64 kB buffer and one record. For a stream, it also holds up to 100
+//          entries and the pending entries of all consumer groups.
 // Threads: none inside; one owner.
 #ifndef SESHAT_BACKUP_RDB_FILE_HPP
 #define SESHAT_BACKUP_RDB_FILE_HPP
@@ -147,9 +146,7 @@ class RdbReader final : public RecordSource {
   // count.
   [[nodiscard]] const BackupInfo& info() const override { return info_; }
 
-  // Reads the next record. Returns false only at the end of a complete, undamaged file. If the file
-  // had keys of unsupported types, it returns an error instead of false, unless skip_unsupported_types()
-  // was called.
+  // Reads the next record. Returns false only at the end of a complete, undamaged file. If the file had keys of unsupported types, the last call returns an error instead. skip_unsupported_types() suppresses that error.
   [[nodiscard]] Result<bool> next(Record& record) override {
     while (input_.is_valid() && !has_read_eof_) {
       if (element_reader_) {
@@ -438,7 +435,6 @@ class RdbWriter final : public RecordSink {
     return written;
   }
 
-  // The callback that receives the bytes of the file.
   Write write_callback_;
   std::string buffer_;
   std::uint64_t checksum_ = 0;  // CRC-64 of all flushed bytes

@@ -2,37 +2,40 @@
 // seshat/backup/rdb_value.hpp - reads hashes, lists, sets, sorted sets and streams from RDB files
 // and from payloads of DUMP.
 //
-//   the type    0 to 243: Redis has a number for each way in which it stores a type in memory
-//   its value   a number of strings and scores; or a string that contains them (backup/rdb_codec.hpp);
-//               or a stream:
+// A type byte (0 to 243) identifies both the type of a value and its encoding. Most values are a
+// series of strings and scores, or one string into which these are packed (backup/rdb_codec.hpp).
 //
-//   nodes        how many; each: the id of its first entry (16 bytes), and a listpack of entries
-//   head         number of entries; last id; since Redis 7: first id, highest deleted id, entries added
-//   groups       how many; each: name, last id, since Redis 7 entries read,
-//                  pending entries: how many; each: id (16 bytes), when it was delivered (8), how often
-//                  consumers: how many; each: name, when it was seen (8), since Redis 7.2 the same again,
-//                    its pending entries: how many, and their ids
-//                  since Redis 8.8, pending entries without a consumer (XNACK): how many, and their ids
-//   producers    since Redis 8.6, for XADD IDMP: skipped
+// A stream is laid out as follows. "[a, b]" means a count, followed by that many pairs of a and b.
 //
-//   a listpack   number of entries, number of deleted ones, number of fields, the fields, 0
-//                each entry: flags, its id minus the first one (two numbers),
-//                  flag 2: values of the same fields; otherwise: number of fields, fields and values
-//                  how many elements this entry has
+//   nodes      [id of the first entry (16 bytes), a listpack of entries]
+//   metadata   entry count, last id; since Redis 7: first id, highest deleted id, entries added
+//   groups     a count, then for each consumer group:
+//                name, last id; since Redis 7: entries read
+//                pending entries: [id (16 bytes), delivery time (8 bytes), delivery count]
+//                consumers: [name, seen time (8 bytes), active time (since 7.2), [pending id]]
+//                since Redis 8.8, pending entries without a consumer (XNACK): [id]
+//   producers  since Redis 8.6, the state of XADD IDMP; the reader skips it
 //
-// A hash whose fields expire; a time of 0, or -1 in Valkey, means never:
+// The listpack of a node contains:
 //
-//   24           a base time (8 bytes); how many; each: its time - the base + 1, field, value
-//   25           a base time; a listpack of field, value and time
-//   22, 23       the same without a base time, of the release candidates of Redis 7.4
-//   22 in Valkey how many; each: field, value, time (8 bytes)
+//   header     entry count, count of deleted entries, [shared field name], 0
+//   each entry flags, its id minus the node's first id (two numbers)
+//              with kSameFields: a value for each shared field name; otherwise: [field, value]
+//              the number of listpack elements in this entry
 //
-// Releases of Redis and Valkey use other encodings for the same type, so all are read. Nothing here trusts a
-// length: a damaged value is an error of the input.
+// A hash with expiring fields has one of these type bytes. A time of 0 (Valkey: -1) means never.
 //
-// Memory:  of a stream: to read, one node, and the pending entries of one group; to write, those of
-//          all groups. Parts are created on demand, because thousands of them may repeat the same
-//          long name.
+//   24            base time (8 bytes), [time - base + 1, field, value]
+//   25            base time (8 bytes), a listpack of fields, values and times
+//   22, 23        like 24 and 25, but without a base time (release candidates of Redis 7.4)
+//   22 in Valkey  [field, value, time (8 bytes)]
+//
+// The encoding of a type differs between releases of Redis and Valkey, so all encodings are read.
+// Every length is checked. A damaged value makes the RdbInput fail.
+//
+// Memory:  the stream reader holds one node and the pending entries of one consumer group. The
+//          writer holds the pending entries of all groups. The reader creates StreamParts on
+//          demand, because thousands of them may repeat the same long name.
 // Threads: none inside; one owner.
 #ifndef SESHAT_BACKUP_RDB_VALUE_HPP
 #define SESHAT_BACKUP_RDB_VALUE_HPP
@@ -320,14 +323,12 @@ class RdbStreamReader {
   // The stream node (a listpack of entries) that is being read
   std::optional<rdb_stream_detail::StreamNodeCursor> node_;
   EntryId node_first_id_;
-  std::vector<std::string_view>
-      shared_field_names_;  // field names shared by the entries of `node_`
+  std::vector<std::string_view> shared_field_names_;  // views into `node_`
   std::uint64_t entry_count_ = 0;
   EntryId last_id_;
   std::set<std::string> seen_group_names_;
   bool has_read_metadata_ = false;
-  bool has_unread_producers_ =
-      rdb_type_ >= kStreamOfRedis86;  // the XADD IDMP state is still unread
+  bool has_unread_producers_ = rdb_type_ >= kStreamOfRedis86;  // the XADD IDMP state
   // Whether the consumer group's list of entries released by XNACK is still to be read.
   bool has_unread_nacks_ = false;
   std::uint64_t groups_left_ = 0;
@@ -411,8 +412,7 @@ class RdbStreamWriter {
   }
 
   // Appends the buffered entries to `out` as one stream node (a listpack). The node's header
-  // (Redis' master entry) is built here, because it contains the entry count. It lists no shared
-  // field names.
+  // (Redis' master entry) is built here, because it contains the entry count. The header's list of shared field names is left empty.
   void write_node(std::string& out) {
     ListpackBuilder node;
     node.add_integer(static_cast<std::int64_t>(node_entry_count_));
@@ -498,7 +498,7 @@ class RdbStreamWriter {
 
 // One of the ways in which Redis encodes a value type in RDB.
 struct RdbEncoding {
-  std::uint8_t type_byte;  // the RDB type byte
+  std::uint8_t type_byte;
   RecordType type;
   // The decoder for a compact encoding such as a listpack. Null if each element is a separate
   // string.
@@ -697,7 +697,6 @@ class RdbElementReader {
   // Number of items still to be read from `input_`. An item is one element, or a container of
   // elements such as a listpack.
   std::uint64_t items_left_ = 0;
-  // The number of elements that next_record_value() has returned so far.
   std::uint64_t elements_read_ = 0;
   // The decoded elements of the current listpack, ziplist, intset or zipmap
   std::vector<std::string> unpacked_elements_;

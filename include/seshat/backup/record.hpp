@@ -1,15 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/backup/record.hpp - the keys and functions of a backup; their sources and sinks.
 //
-//   Source ── Record, Record, ... ──> Sink
+//   RecordSource ─── Record, Record, ... ──> RecordSink
+//   a backup file (backup.hpp)               a backup file
+//   a running cluster                        a running cluster, or a new data directory
 //
-//   a backup file (backup.hpp)             a backup file
-//   a running cluster                      a running cluster, or a new data directory
+// copy_records() connects the two. It calls the sink's finish() only if every record has arrived.
 //
-//   copy_records(source, sink);                    sink.finish() is called only if every record arrived
-//
-// Records are logical: what a client would read, not the rows that a release stores. So every later
-// release can restore them. docs/backup.md describes their bytes.
+// Records hold the data as a client sees it, independent of the storage format. So every later release can restore them. docs/backup.md describes their bytes.
 //
 // Threads: none inside; one owner for each object.
 // Copy:    this file and the three that it includes from base/.
@@ -59,11 +57,10 @@ enum class RecordType : std::uint8_t {
   return type != RecordType::kString && is_redis_key(type);
 }
 
-inline constexpr std::uint32_t kMaxDatabaseCount =
-    1024;  // maximum number of databases in a cluster
+inline constexpr std::uint32_t kMaxDatabaseCount = 1024;
 
 // One item of a backup: a key, a chunk of a large collection, a function library or an ACL user. It
-// does not own its bytes; see Source::next() and take_record() for their lifetime.
+// does not own its bytes; see RecordSource::next() and take_record() for their lifetime.
 struct Record {
   std::uint32_t database = 0;
   RecordType type = RecordType::kString;
@@ -84,7 +81,6 @@ struct Record {
 // The position of a backup in one shard's Raft log: the last entry that the backup includes.
 struct ShardPosition {
   std::uint64_t shard = 0;
-  // The index of the shard's last log entry that the backup includes.
   std::uint64_t index = 0;
   std::uint64_t term = 0;
 
@@ -106,7 +102,6 @@ struct BackupInfo {
   bool has_sql_file = false;
   // Whether database 0 is kept in one shard although the cluster has several shards.
   bool is_database_0_unsharded = false;
-  // Whether any database with a number above 15 has keys.
   bool has_databases_above_15 = false;
 
   friend bool operator==(const BackupInfo&, const BackupInfo&) = default;
@@ -260,7 +255,7 @@ inline void append_record(const Record& record, std::string& out) {
 //   before     varint: how many elements of the key were in earlier records; 0: the key begins here
 //   total      varint: how many elements (for a stream: entries) the key has; 0: unknown
 //   elements   hash: field, value    list: element    set: member    sorted set: member, score
-//              stream: a part        expiring hash: field, value, a varint with its time or 0
+//              stream: a part        expiring hash: field, value, expiry time (varint; 0: never)
 //
 // Each string is prefixed with its size as a varint. A score is a little-endian double of 8 bytes.
 // A large collection is split into consecutive records, so it never has to fit into memory.
@@ -273,10 +268,7 @@ inline void append_record(const Record& record, std::string& out) {
 //   XGROUP CREATECONSUMER group consumer [seen-ms active-ms]   0: never active
 //   XCLAIM group consumer 0 id TIME ms RETRYCOUNT number FORCE JUSTID      a pending entry
 //
-// The parts come in this order. A stream without entries begins with XADD MAXLEN 0 0-1 and a field,
-// because XSETID can't create a stream. SESHAT.XRESTORE creates a stream from its parts. A
-// serialized part is the number of its words, then each word prefixed with its size. These numbers
-// are varints.
+// The parts come in this order. XSETID can't create a stream, so an empty stream begins with a dummy XADD (see empty_stream_part()). SESHAT.XRESTORE creates a stream from its parts. A part is serialized as a varint word count, followed by the size-prefixed words.
 // ---- Parts of streams ---------------------------------------------------------------------------
 
 // One item of a Redis stream, such as an entry or a consumer group, expressed as the arguments of
@@ -477,12 +469,11 @@ class ElementReader {
  private:
   RecordType type_;
   Unpacker in_;
-  // The number of the collection's elements that were in earlier records.
   std::uint64_t first_element_index_;
   std::uint64_t total_elements_;
 };
 
-// ---- What records contain -----------------------------------------------------------------------
+// ---- Record statistics --------------------------------------------------------------------------
 
 // Statistics about the records of a backup: counts and maximum sizes.
 struct RecordStats {

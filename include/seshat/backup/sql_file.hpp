@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/backup/sql_file.hpp - the backup of the SQL database.
 //
-// It is a series of tar archives: its origin, a base backup of PostgreSQL, and its WAL up to the
-// moment of the keys. `tar --ignore-zeros -x` makes a data directory of it.
+// The backup is a series of tar archives: an origin file (kWalOriginFileName), a PostgreSQL base
+// backup, and the WAL up to the moment when the Redis keys were backed up. `tar --ignore-zeros -x`
+// unpacks it into a PostgreSQL data directory.
 //
-// 1.0 wrote it to FILE.sql.tar, next to the keys in FILE. That file ends with a seal, which has a
-// checksum of all earlier bytes, and says which backup of keys it belongs to.
+// Release 1.0 wrote the Redis keys to FILE and the SQL backup to FILE.sql.tar. The tar file ends
+// with a trailer, which holds a checksum and identifies the matching FILE by its timestamp.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_BACKUP_SQL_FILE_HPP
@@ -31,8 +32,7 @@ inline constexpr std::string_view kSqlSuffix = ".sql.tar";
 inline constexpr std::string_view kRestoredSqlFile = "restored.tar";
 // Name of the last file in the tar archive of an SQL backup. That file holds the checksum.
 inline constexpr std::string_view kSqlTrailerFileName = "seshat-backup";
-// Name of the first file in the tar archive of an SQL backup. That file names the folder of the WAL
-// archive that the backup belongs to, and the WAL position at which the backup begins.
+// Name of the first file in the tar archive of an SQL backup. That file records the backup's folder in the WAL archive, and its starting WAL position.
 inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
 
 // Returns one file of a tar archive, in the ustar format. `name` must be shorter than 100 bytes.

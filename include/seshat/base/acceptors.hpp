@@ -3,10 +3,11 @@
 //
 //   listen_tcp(), listen_unix() ──> start() ──> on_accept(listener, socket), for each connection
 //
-// For ports whose connections are served without asio: by gRPC, or by threads of their own.
+// Use it for ports whose connections are served by gRPC or by dedicated threads, not by asio.
 //
-// Bounds:  while there is no room, or no free file descriptor, connections wait in the kernel's queue.
-// Threads: callbacks and handlers on io_context() run on its own thread. The owner makes all calls.
+// Bounds:  new connections wait in the kernel's backlog while the `make_room` callback returns
+//          false, or while no file descriptor is free.
+// Threads: callbacks and io_context() handlers run on the accept thread. One owner makes all calls.
 // Needs:   asio; POSIX.
 #ifndef SESHAT_BASE_ACCEPTORS_HPP
 #define SESHAT_BASE_ACCEPTORS_HPP
@@ -45,7 +46,7 @@ class Acceptors {
   using Protocol = asio::generic::stream_protocol;
   using Socket = Protocol::socket;
   // A callback for each accepted connection. `socket` is in blocking mode, and is closed afterwards
-  // unless the callback calls release(). `listener` is the listening file descriptor.
+  // unless the callback calls socket.release(). `listener` is the listening file descriptor.
   using OnAccept = std::function<void(int listener, Socket& socket)>;
 
   Acceptors() = default;
@@ -152,8 +153,7 @@ inline asio::error_code Acceptors::listen(const Protocol::endpoint& address,
   }
 }
 
-// Accepts one connection, and waits for the next. If accepting fails, it retries after 1 ms,
-// because the connection stays queued and would otherwise cause a busy loop.
+// Accepts one connection, and waits for the next. If accepting fails, the connection stays queued. The retry is then delayed by 1 ms to avoid a busy loop.
 inline void Acceptors::accept(Listener& listener) {
   Socket socket(io_);
   asio::error_code error = asio::error::no_descriptors;

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/base/budget.hpp - Budget: what one command or log entry may read, keep and reply.
+// seshat/base/budget.hpp - limits on the work and memory of one command or log entry.
 //
-//                 who counts                           beyond the budget
-//   read          BudgetedMap, seshat::ReadCall         it runs on another thread, or is refused
-//   log entry     BudgetedBatch, seshat::Keyspace       it changes nothing, on every replica
+//                 counted by                        when the budget is exceeded
+//   a read        BudgetedMap, seshat::ReadCall     it is retried on another thread, or refused
+//   a log entry   BudgetedBatch, seshat::Keyspace   every replica discards its changes
 //
-// Beyond it, lookups return kNotInMemory.
+// Once the budget is exceeded, lookups return kNotInMemory.
 //
 // Work is counted, not measured by a clock, so that every replica stops an entry at the same point.
-// Its unit is the time to read a byte, about a nanosecond. `make slow-test` compares the counts with
+// One work unit is the time to read a byte, about a nanosecond. `make slow-test` compares the counts with
 // the time that the work really takes.
 //
 // Threads: none inside; one owner.
@@ -27,8 +27,7 @@
 
 namespace seshat {
 
-// Fixed cost of one row lookup. Storing, sorting or finding one element costs the same. Costs are
-// measured in bytes: one unit is the time to read one byte, about a nanosecond.
+// Fixed cost of one row lookup. Storing, sorting or finding one element costs the same. Costs are in work units: one unit is the time to read one byte, about a nanosecond.
 inline constexpr std::uint64_t kWorkPerLookup = 256;
 // Returns the cost of reading a row that the current log entry has not changed. Such a read may go
 // to RocksDB. A missing row costs more, because RocksDB searches all its tables.
@@ -47,7 +46,7 @@ struct Budget {
   // The memory limit. It applies to a command's reply, the elements that the command holds, and the
   // rows that a log entry changes.
   std::uint64_t memory_bytes = 256U << 20;
-  // Work limit, in bytes read. Other work counts as the bytes that could be read in the same time.
+  // The CPU limit. One unit is the time to read one byte, about a nanosecond.
   std::uint64_t work_units = kUnlimited;
   // Whether the calling thread may spend only about a millisecond. A command that would take longer
   // fails, and is retried on another thread.
@@ -65,7 +64,6 @@ class BudgetedRows : public Rows {
   BudgetedRows(Rows& rows, const Budget& budget) : rows_(rows), budget_(budget) {}
 
   [[nodiscard]] const Budget& budget() const { return budget_; }
-  // Returns whether the budget was exceeded.
   [[nodiscard]] bool is_over_budget() const { return is_over_budget_; }
   [[nodiscard]] std::uint64_t used_work_units() const { return used_work_units_; }
 
@@ -91,7 +89,7 @@ class BudgetedRows : public Rows {
   }
 
  protected:
-  // Returns the additional work, in bytes, that a subclass charges for a lookup.
+  // Returns the additional work units that a subclass charges for a lookup.
   [[nodiscard]] virtual std::uint64_t extra_lookup_cost(std::string_view /*key*/,
                                                         Lookup /*lookup*/) const {
     return 0;
@@ -188,8 +186,7 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
                                                 Lookup lookup) const override {
     return changed_row_sizes_.contains(row_hash(key)) ? 0 : unchanged_row_read_cost(lookup);
   }
-  // Returns the hash that identifies a row in `changed_row_sizes_`. Colliding rows count as one, so
-  // the SipHash key is fixed to make all replicas agree. FNV-1a would be too weak: a client could
+  // Returns the hash that identifies a row in `changed_row_sizes_`. Rows with the same hash count as one. The SipHash key is fixed, so all replicas see the same collisions. FNV-1a would be too weak: a client could
   // make thousands of rows collide.
   [[nodiscard]] static std::uint64_t row_hash(std::string_view key) { return sip_hash(key, {}); }
   // Marks the budget as exceeded if too much memory is used. Returns false once it is exceeded.

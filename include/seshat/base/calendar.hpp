@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/base/calendar.hpp - reads and writes times of day, in microseconds since 1970.
+// seshat/base/calendar.hpp - converts between date strings and Unix time in microseconds.
 //
 // Threads: any.
 #ifndef SESHAT_BASE_CALENDAR_HPP

@@ -67,7 +67,7 @@ class RateLimiter {
  private:
   std::uint64_t max_per_second_;
   std::uint64_t current_second_ = 0;
-  std::uint64_t events_this_second_ = 0;  // calls of try_acquire() during `current_second_`
+  std::uint64_t events_this_second_ = 0;  // includes refused events
 };
 
 // A millisecond clock that ignores pauses of the process.

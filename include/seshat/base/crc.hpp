@@ -5,8 +5,8 @@
 //   crc32c("123456789") == 0xe3069283
 //   crc64("123456789") == 0xe9c6d914c4b8d9ca
 //
-// CRC-32C detects every error of up to 32 neighbouring bits, and misses others with a probability
-// of 1 in 4 billion. Neither detects deliberate changes.
+// CRC-32C detects every burst error of up to 32 bits, and misses other errors with a probability
+// of 1 in 4 billion. Neither checksum detects deliberate changes.
 //
 // Threads: any. Copy: this file alone; it needs only the standard library.
 #ifndef SESHAT_BASE_CRC_HPP

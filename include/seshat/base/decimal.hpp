@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/base/decimal.hpp - decimal numbers for INCRBYFLOAT: 0.1 + 0.2 is exactly 0.3.
 //
-// Redis adds long doubles, which differ between machines, and prints 17 decimal places. Replicas
-// must agree, so this class counts in units of 10^-17 with integers. Only numbers too large for
-// that are doubles.
+// Redis computes with `long double` and prints 17 decimal places. That type differs between machines, but replicas must agree. So this class stores an integer number of units of 10^-17. It falls back to `double` for very large numbers and for hexadecimal input.
 //
 // Threads: none inside. Needs: base/doubles.hpp.
 #ifndef SESHAT_BASE_DECIMAL_HPP
@@ -48,8 +46,7 @@ class Decimal {
   [[nodiscard]] static std::optional<FixedPoint> to_fixed_point(std::string_view digits,
                                                                 int exponent);
 
-  bool is_exact_ =
-      true;  // whether `fixed_point_value_` is valid; otherwise only `double_value_` is
+  bool is_exact_ = true;  // false: only `double_value_` is valid
   FixedPoint fixed_point_value_ = 0;
   double double_value_ = 0;
 };
@@ -64,8 +61,7 @@ inline std::optional<Decimal::FixedPoint> Decimal::to_fixed_point(std::string_vi
                                                                   int exponent) {
   FixedPoint units = 0;
   const std::size_t point = std::min(digits.find('.'), digits.size());
-  int place = kDecimalPlaces + exponent +
-              static_cast<int>(point);  // the next digit is worth 10^(place - 1)
+  int place = kDecimalPlaces + exponent + static_cast<int>(point);  // next digit: 10^(place - 1)
   for (const char c : digits) {
     if (c == '.') continue;
     --place;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/base/doubles.hpp - std::from_chars for doubles, also where the standard library lacks it.
+// seshat/base/doubles.hpp - std::from_chars for doubles, even where the standard library lacks it.
 //
 // The library of macOS (libc++ before version 20) has std::from_chars only for integers.
 //

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/base/glob.hpp - Redis' glob patterns: * ? [a-z] [^a-z], and \ to escape a character.
 //
-//   glob_matches("max*", "maxclients")                         true
-//   glob_matches("h[ae]llo", "HELLO", Case::kInsensitive)      true
+//   glob_matches("max*", "maxclients")                                  true
+//   glob_matches("h[ae]llo", "HELLO", CaseSensitivity::kInsensitive)    true
 //
-// Cost:    O(pattern * text) in the worst case, also for hostile patterns such as "a*a*a*a*b":
-//          after a mismatch, only the last star is tried again. That can still take hours, so what
-//          clients send needs a GlobMatcher with a limit, or is_cheap_to_match().
+// Cost:    a mismatch backtracks only to the last star. So the worst case is O(pattern * text),
+//          even for hostile patterns such as "a*a*a*a*b". Huge inputs can still take hours. For a
+//          pattern from a client, use a GlobMatcher with a limit, or check is_cheap_to_match().
 // Threads: any. Copy: with base/text.hpp.
 #ifndef SESHAT_BASE_GLOB_HPP
 #define SESHAT_BASE_GLOB_HPP
@@ -27,8 +27,7 @@ enum class CaseSensitivity : std::uint8_t { kSensitive, kInsensitive };
 class GlobMatcher {
  public:
   static constexpr std::uint64_t kUnlimited = ~std::uint64_t{0};
-  // A limit on matching steps (pattern bytes examined) that blocks the event loop for only about 2
-  // ms.
+  // The step limit for matching on the event loop. This many steps take about 2 ms.
   static constexpr std::uint64_t kMaxStepsOnEventLoop = 1'000'000;
 
   constexpr explicit GlobMatcher(std::uint64_t max_steps = kUnlimited) : max_steps_(max_steps) {}
@@ -48,7 +47,6 @@ class GlobMatcher {
   static constexpr std::uint64_t kSetupSteps = 4;
 
   std::uint64_t max_steps_;
-  // The work that matching has done so far, roughly in pattern characters examined.
   std::uint64_t steps_used_ = 0;
 };
 

@@ -4,10 +4,7 @@
 // Both give the same result on every processor and with every compiler. They detect torn writes and
 // flipped bits, but not deliberate changes.
 //
-// fast_hash() first adds the 64-bit words of long data, weighted by their positions, as in
-// Fletcher's checksum. A multiplication then mixes 16 bytes: the two halves of its 128-bit product
-// are combined, as in wyhash by Wang Yi. Do not store its result, because it can change with a
-// release. It does not detect every pair of flipped bits.
+// For long input, fast_hash() first sums the 64-bit words, weighted by position as in Fletcher's checksum. It then mixes the sums with folded_multiply(), as in Wang Yi's wyhash. Do not store a fast_hash() value, because the function may change between releases. Some pairs of flipped bits leave the value unchanged.
 //
 // Threads: any. Copy: with base/bytes.hpp.
 #ifndef SESHAT_BASE_HASH_HPP
@@ -30,8 +27,7 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
   const auto add = [&hash](char c) {
     hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
   };
-  // The loop is unrolled to halve the instruction count, because each read and write hashes its
-  // key.
+  // Every read and write hashes its key, so this loop is hot. Unrolling halves its instructions.
   for (; bytes.size() >= 4; bytes.remove_prefix(4)) {
     add(bytes[0]);
     add(bytes[1]);

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/base/histogram.hpp - how many durations were short, and how many long.
+// seshat/base/histogram.hpp - a latency histogram with power-of-two buckets, and a stopwatch.
 //
 //   Histogram took;                bucket 0: 0 µs, 1: 1 µs, 2: 2-3 µs, 3: 4-7 µs, ...
 //   took.add(300);                 one of 32 buckets, each twice as wide as the one before
-//   took.count_below_pow2(9);           how many durations were shorter than 2^9 = 512 µs
+//   took.count_below_pow2(9);      how many durations were shorter than 2^9 = 512 µs
 //   took.percentile_us(990);       99 % of the durations were shorter than this power of two
 //
 // Threads: one at a time.

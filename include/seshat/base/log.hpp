@@ -9,9 +9,11 @@
 //   JSON: {"time":"2026-11-21T17:04:26.123Z","level":"info","target":"node","thread":"seshat",
 //          "message":"became leader","node":1,"group":1,"term":5}   (one line, wrapped here)
 //
-// Each part of the program has its own level, which can change at any time. After enable_rate_limit(),
-// at most kMaxRepeatsPerSecond lines with the same message are written in a second. The others are
-// counted: repeated lines were left out event="could not accept a client" lines=812
+// Each LogComponent has its own level, which can change at any time. After enable_rate_limit(), at
+// most kMaxRepeatsPerSecond lines with the same message are written per second. A summary reports
+// how many were suppressed:
+//
+//   repeated lines were left out event="could not accept a client" lines=812
 //
 // Guarantees: One call writes one line. Text from outside (a key, an error of another node) is
 //             escaped, so it cannot start a second line, move the cursor of a terminal, or make
@@ -127,7 +129,7 @@ class Logger {
   // per second, even if their fields differ. This affects every copy of this logger.
   void enable_rate_limit() const { shared_state_->is_rate_limited = true; }
   // Logs how many repeated lines were suppressed before the current second. Logging any line also
-  // triggers this report. Call it periodically, so that the report appears even if nothing is
+  // triggers this report. Call this function periodically, so that the report appears even if nothing is
   // logged.
   void report_suppressed_lines() const;
 
@@ -169,8 +171,7 @@ class Logger {
     std::atomic<bool> is_rate_limited = false;
     std::mutex mutex;                 // guards the members below
     std::int64_t current_second = 0;  // the current second of the steady clock
-    std::map<std::string, RepeatCounts, std::less<>>
-        repeats;  // line counts in `second`, by message
+    std::map<std::string, RepeatCounts, std::less<>> repeats;  // by message, in this second
   };
 
   // Writes a log line, unless the rate limit for repeated messages suppresses it.
@@ -189,8 +190,7 @@ class Logger {
   LogComponent component_ = LogComponent::kServer;
   LogFormat format_;
   LogSink sink_;
-  std::string
-      fixed_fields_;  // the fields from with_fields(), already formatted; added to every line
+  std::string fixed_fields_;  // the fields from with_fields(), already formatted
 };
 
 [[nodiscard]] inline std::string_view log_level_name(LogLevel level) {

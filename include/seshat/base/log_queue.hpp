@@ -10,10 +10,9 @@
 // disk hangs. It fails if the pipe has no reader, or if the disk is full. None of this ends or
 // delays the program.
 //
-// Guarantees: Lines stay in order. Lines that find no room, or cannot be written, are dropped and
-//             counted, and the count appears in their place: "log lines were lost lines=12". When
-//             the queue is destroyed, and when the process crashes, waiting lines are still written
-//             if that takes at most kFlushTimeoutMs.
+// Guarantees: Lines stay in order. A line is dropped if the queue is full or the write fails. A
+//             notice marks the gap: "log lines were lost lines=12". The destructor and the crash
+//             handler wait up to kFlushTimeoutMs for the queued lines to be written.
 // Threads:    any.
 // Needs:      POSIX.
 #ifndef SESHAT_BASE_LOG_QUEUE_HPP
@@ -73,7 +72,7 @@ class LogQueue {
     state_->queue_changed.notify_all();
   }
 
-  // Returns a sink that adds lines to this queue. It may outlive the queue, and then drops them.
+  // Returns a sink that adds lines to this queue. A sink that outlives the queue drops its lines.
   [[nodiscard]] LogSink sink() const {
     return [state = state_](std::string_view line) { push(*state, line); };
   }
@@ -230,8 +229,7 @@ inline void LogQueue::flush_on_crash() const {
 }
 
 // Handles a crash signal. Waits until the log thread has flushed the queue, and then restores the
-// previous signal handlers. They get the signal next: a fault recurs by itself when this function
-// returns, and a signal from a process is raised again here.
+// previous signal handlers. Those handlers must see the signal too. A hardware fault recurs by itself when this function returns. A signal sent by a process does not, so it is raised again here.
 inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
   log_detail::CrashHandlerState& handling = log_detail::crash_handler_state();
   (void)wait_until_idle(*static_cast<const State*>(handling.queue.get()));

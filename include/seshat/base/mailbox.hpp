@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/base/mailbox.hpp - how many threads pass work to one, with few wake-ups.
+// seshat/base/mailbox.hpp - a multi-producer, single-consumer queue with few wake-ups.
 //
 //   gRPC, storage, pool ──push──> [ . . . . ] ──take──> event loop
 //                                   └── wake(), at most once between two takes
 //
 // Guarantees: Items of one thread stay in order.
-// Bounds:     Items that may be lost (messages of other nodes: Raft sends them again) are refused
-//             when `max_droppable` of them wait. All others are answers to requests, and those are
-//             bounded.
-// Threads:    any may push; only the owner takes.
+// Bounds:     At most `max_droppable` droppable items are queued; further ones are refused.
+//             Messages from other nodes are droppable, because Raft resends them. All other items
+//             are replies, so the number of outstanding requests bounds them.
+// Threads:    any thread may push; only the consumer thread calls take_all().
 // Copy:       this file alone; it needs only the standard library.
 #ifndef SESHAT_BASE_MAILBOX_HPP
 #define SESHAT_BASE_MAILBOX_HPP
@@ -109,12 +109,12 @@ class Mailbox {
 // A lock whose holder also does the work of other threads.
 //
 //   owner           lock() ── works ── unlock() ──> true: another thread has left work
-//   other threads   run_or_delegate(work) ──> runs it now, or leaves it to the thread that holds the lock
+//   other threads   run_or_delegate(work) ──> runs the work now, or leaves it to the lock's holder
 //
-// After run_or_delegate(), the work is run either by the caller or by the holder of the lock: unlock()
-// tells the holder that there is more to do. The owner has priority; otherwise other threads could
-// keep the lock from it. Only lock() waits. The work must not use the lock. `Mutex` can be replaced
-// in tests.
+// Only one designated thread, the owner, ever waits for the lock. Another thread that finds it
+// locked sets a flag instead. unlock() reports that flag, and the holder must then do the work. A
+// waiting owner has priority, so that other threads can't starve it. The work must not use the
+// lock. `Mutex` can be replaced in tests.
 template <class Mutex = std::mutex>
 class CombiningLock {
  public:

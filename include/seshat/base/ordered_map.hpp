@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/base/ordered_map.hpp - OrderedMap and Batch: the rows that keys and values are stored in.
+// seshat/base/ordered_map.hpp - OrderedMap and Batch: interfaces to the sorted rows of a store.
 //
 //   OrderedMap   reads rows: RocksDB, a buffer in front of it, or a simulated disk
 //   Batch        an OrderedMap with changes that become visible and durable together
 //
-// Threads: reads may run wherever their map allows it; a Batch belongs to one thread.
+// Threads: each implementation says which threads may read; a Batch belongs to one thread.
 // Copy:    with base/hash.hpp and base/bytes.hpp.
 #ifndef SESHAT_BASE_ORDERED_MAP_HPP
 #define SESHAT_BASE_ORDERED_MAP_HPP
@@ -74,8 +74,7 @@ class OrderedMap {
                              return visit(key, value);
                            });
   }
-  // Charges CPU work, such as searching within a row, to the request's budget as if `bytes` bytes
-  // had been read. Returns false if the budget (base/budget.hpp) is exceeded and the request must
+  // Charges CPU work, such as searching within a row, to the request's budget. The amount is given as the number of bytes that could be read in the same time. Returns false if the budget (base/budget.hpp) is exceeded and the request must
   // stop.
   [[nodiscard]] virtual bool count_work(std::uint64_t /*bytes*/) const { return true; }
 };
@@ -188,8 +187,7 @@ class HashingBatch final : public Batch {
   }
 
  private:
-  static constexpr std::uint64_t kEraseHashSeed =
-      0x9e3779b97f4a7c15;  // hash seed; any number but 0
+  static constexpr std::uint64_t kEraseHashSeed = 0x9e3779b97f4a7c15;  // any number but 0
 
   Batch& batch_;
   // The sum of the hashes of all puts and erases in the batch.

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/base/process.hpp - how many files and how much memory this process may use, and how much
-// it uses, and whether its threads wait for a CPU core.
+// seshat/base/process.hpp - the resources of this process: its limits on files and memory, its
+// memory use, and CPU contention.
 //
 // On Linux, a process belongs to control groups that may limit its memory: those of a container, or
 // of a systemd service with MemoryMax=. Groups are nested, and the smallest limit counts:
@@ -264,12 +264,11 @@ class CpuContentionDetector {
  public:
   using Clock = std::chrono::steady_clock;
 
-  // A CPU shortage begins when the thread waits for more than kWaitRatioHighWatermark of its runnable
-  // time, and ends below kWaitRatioLowWatermark. Some waiting is normal: even on a free core, a woken
+  // The wait ratio is the share of its runnable time that the thread spends waiting for a core. Contention begins when the ratio rises above the high watermark, and ends when it falls below the low one. Some waiting is normal: even on a free core, a woken
   // thread waits a few microseconds and then runs for tens of microseconds.
   static constexpr double kWaitRatioHighWatermark = 0.33;
   static constexpr double kWaitRatioLowWatermark = 0.25;
-  // A thread that is runnable for less than this share of the time is too idle to show a shortage.
+  // A thread that is runnable for less than this share of the time is too idle to show contention.
   static constexpr double kMinRunnableRatio = 0.01;
   static constexpr std::chrono::milliseconds kSampleInterval{100};
 

@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/base/random.hpp - random numbers: some that nobody can guess, and some that follow from a
-// seed.
+// seshat/base/random.hpp - unpredictable random numbers, and a reproducible seeded generator.
 //
 // Threads: any. Copy: with base/bytes.hpp.
 #ifndef SESHAT_BASE_RANDOM_HPP
@@ -35,8 +34,7 @@ namespace seshat {
 inline constexpr std::uint64_t kSplitmix64Step = 0x9e3779b97f4a7c15;
 
 // Returns the next number of Sebastiano Vigna's generator splitmix64, and advances `state`, which
-// starts as the seed. The generator is fast to seed, the same on every machine, and not for
-// secrets.
+// starts as the seed. The generator gives the same sequence on every machine. Do not use it for secrets.
 [[nodiscard]] constexpr std::uint64_t splitmix64(std::uint64_t& state) {
   state += kSplitmix64Step;
   std::uint64_t mixed = state;

@@ -5,7 +5,7 @@
 //   if (!config) return report(config.error());     // what happened, where, what to do
 //   use(*config);
 //
-// For failures of the outside world: disk, network, other nodes. A broken invariant ends the
+// Use Result for failures of the outside world: disk, network, other nodes. A broken invariant ends the
 // process instead.
 //
 // Threads: none inside. Copy: this file alone; it needs only the standard library.

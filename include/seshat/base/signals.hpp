@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/base/signals.hpp - prepares a program for signals before its server handles them.
+// seshat/base/signals.hpp - signal handling at startup, until the server installs its handlers.
 //
 // Threads: the main thread, before others start.
 // Needs:   POSIX.
@@ -14,8 +14,7 @@
 
 namespace seshat {
 
-// Installs a handler that exits on `signal` if this process is PID 1, as in a container. The kernel
-// ignores signals for PID 1 that have no handler. A node replaces the handler as soon as it can
+// Installs a handler that exits on `signal` if this process is PID 1, as in a container. Without a handler, the kernel would not deliver the signal to PID 1. A node replaces the handler as soon as it can
 // shut down gracefully.
 inline void exit_on_signal_if_pid_1(int signal) {
   struct sigaction action{};

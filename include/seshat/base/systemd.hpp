@@ -5,7 +5,7 @@
 //           <──────────── "READY=1" ────────────────┘
 //
 //   seshat::systemd::notify_ready();     // `systemctl start` returns now
-//   seshat::systemd::notify_reloading(); // `systemctl reload` returns after the next notify_ready()
+//   seshat::systemd::notify_reloading(); // `systemctl reload` waits for the next notify_ready()
 //   seshat::systemd::notify_stopping();
 //
 // The protocol: one datagram with lines NAME=VALUE, as in sd_notify(3). Without NOTIFY_SOCKET,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/base/text.hpp - the letter case, the parts and the numbers of text.
+// seshat/base/text.hpp - string helpers: ASCII case, splitting, joining and number parsing.
 //
 // Threads: any. Copy: this file alone; it needs only the standard library.
 #ifndef SESHAT_BASE_TEXT_HPP

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/base/wakeup.hpp - lets one thread sleep until another one has work for it.
 //
-// A condition variable of glibc makes a further system call after each wake-up, to unlock its mutex. A
-// semaphore does not. std::binary_semaphore spins and yields before it sleeps.
+// Where possible, it uses a POSIX semaphore, because the alternatives cost more. glibc's condition variable makes an extra system call after each wake-up, to unlock its mutex. std::binary_semaphore spins and yields before it sleeps.
 //
 // Threads: one waits, and any may wake it.
 // Copy:    this file alone; it needs POSIX at most.

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/base/work_pool.hpp - a few threads for work that may wait for the disk.
 //
-// Order:   work begins in the order in which it was posted, but several pieces may run at the same
-//          time.
+// Order:   tasks start in the order in which they were posted, but several may run at once.
 // Bounds:  none; callers limit how much they post (for example, one read per client request).
 // Threads: any may post, without waiting. One owner calls start() and stop().
 // Copy:    this file and base/thread.hpp.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cli/archive.hpp - `seshat archive`: checks the archive of WAL, and shows what it can restore.
+// seshat/cli/archive.hpp - `seshat archive`: checks the WAL archive and lists restorable times.
 //
 //   $ seshat archive /mnt/archive
 //   history 7419283746: 3 folders
@@ -28,7 +28,7 @@ struct ArchiveReport {
 
 namespace detail {
 
-// Reads the archived WAL of one database cluster, and adds its time ranges, gaps and damaged files
+// Reads the archived WAL of one PostgreSQL cluster, and adds its time ranges, gaps and damaged files
 // to `report`. `history` is the directory of that WAL.
 inline void check_wal_history(const std::string& history, postgres::WalArchiveReader& wal,
                               ArchiveReport& report) {

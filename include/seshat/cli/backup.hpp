@@ -2,7 +2,7 @@
 // seshat/cli/backup.hpp - `seshat backup`: copies a running cluster to a file.
 //
 //   SESHAT.BACKUP BEGIN, READ, READ, ... ──> NodeBackupReader ──> backup::Writer ──> FILE
-//                                                       └──> RdbWriter ──> FILE.rdb, for Redis
+//                                                            └──> RdbWriter ──> FILE.rdb, for Redis
 //
 // Guarantees: FILE appears only when it is complete and durable.
 // Threads:    every function blocks its caller.
@@ -179,7 +179,6 @@ class UserCountingSink final : public backup::RecordSink {
 
 namespace detail {
 
-// Returns a failed outcome with the exit code kRefused and the error message `problem`.
 inline CommandOutcome refused_outcome(std::string problem) {
   return {kRefused, std::move(problem), {}};
 }

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cli/backup_schedule.hpp - `seshat backup --every`: regular backups in a folder, and their rotation.
+// seshat/cli/backup_schedule.hpp - `seshat backup --every`: scheduled backups and their rotation.
 //
-//   seshat-2027-01-31T020000Z-6b1f03aa.backup    the time, and the series (a cluster id prefix)
+//   seshat-2027-01-31T020000Z-6b1f03aa.backup    the time, then the first digits of the cluster id
 //
-// The newest backup of a series tells when the next one is due. So a restart changes nothing, and
-// several machines can share a folder.
+// These digits are the cluster suffix. The newest file with that suffix determines when the next
+// backup is due. So the schedule survives a restart, and several machines can share a folder.
 //
-// Guarantees: A backup is deleted only when enough newer ones of the same series are complete. So a new,
-//             empty cluster never deletes those of the lost one.
+// Guarantees: A backup is deleted only when enough newer backups with the same suffix are complete.
+//             So if an empty cluster replaces a lost one, the lost cluster's backups are kept.
 // Threads:    every function blocks its caller.
 #ifndef SESHAT_CLI_BACKUP_SCHEDULE_HPP
 #define SESHAT_CLI_BACKUP_SCHEDULE_HPP
@@ -39,7 +39,7 @@ inline std::optional<std::uint64_t> parse_backup_time_us(const std::string& name
   return parse_time_us(name.substr(7, 18));
 }
 
-// Returns the series of a scheduled backup: the suffix of its name that identifies the cluster.
+// Returns the suffix of a scheduled backup's name, which identifies the cluster.
 // Seshat 1.0 wrote no suffix, so then the cluster id is read from the file. Returns nullopt if
 // `name` is not a scheduled backup.
 inline std::optional<std::string> cluster_suffix_of(const std::string& folder,
@@ -75,8 +75,7 @@ inline std::vector<std::string> sorted_oldest_first(std::vector<std::string> nam
   return names;
 }
 
-// Returns the backup file to restore. If `location` is a file, that is `location` itself. If it is a
-// folder, that is its newest scheduled backup, ignoring those that began after `until_us`.
+// Returns the backup file to restore. If `location` names a file, returns it unchanged. If `location` names a folder, returns the newest scheduled backup there, ignoring those that began after `until_us`.
 inline Result<std::string> choose_backup_to_restore(const std::string& location,
                                                     std::optional<std::uint64_t> until_us) {
   std::error_code ignored;
@@ -87,7 +86,7 @@ inline Result<std::string> choose_backup_to_restore(const std::string& location,
   if (!names) return names.error();
   if (backup::is_url(location) && names->size() == 1 && location.ends_with("/" + names->front()))
     return location;
-  std::map<std::string, std::string> newest;  // series -> name of its newest backup
+  std::map<std::string, std::string> newest;  // cluster suffix -> name of its newest backup
   for (const std::string& name : *names) {
     const auto series = cluster_suffix_of(location, name);
     if (series && (!until_us || parse_backup_time_us(name) <= until_us)) newest[*series] = name;
@@ -187,8 +186,7 @@ class BackupScheduler {
     return rotated ? kDone : report_failure(rotated.error().text);
   }
 
-  // Asks the node at `options_.address` for the cluster's nodes and id, and derives the file name
-  // suffix `cluster_suffix_` from the id. If the ACL user may not run INFO, the id is taken from the reply
+  // Asks the node at `options_.address` for the cluster's nodes and id, and derives `cluster_suffix_` from the id. If the ACL user may not run INFO, the id is taken from the reply
   // to SESHAT.BACKUP BEGIN.
   [[nodiscard]] detail::CommandOutcome discover_cluster() {
     std::unique_ptr<Client> client;

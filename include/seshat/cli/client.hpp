@@ -4,9 +4,9 @@
 //
 //   Client client;
 //   if (auto reached = client.connect({"127.0.0.1", 6379}, deadline); !reached) ...
-//   Result<resp::Value> reply = client.ask({"SESHAT.LEAVE", "3"}, deadline);
+//   Result<resp::Value> reply = client.call({"SESHAT.LEAVE", "3"}, deadline);
 //
-//   Options ──> connect(), ask() ──> Answer: the reply, or an exit code and what to tell the user
+//   Options ──> call_with_retries() ──> CommandOutcome: an exit code, and a reply or error message
 //
 // parse_server_url() reads the URL of a Redis server:
 //
@@ -16,12 +16,12 @@
 //        │      └ user (of an ACL) and password, or :password alone
 //        └ redis: without TLS, rediss: with TLS
 //
-// In user and password, %40 means '@', and so on.
+// The user and the password are percent-encoded: %40 means '@'.
 //
 // The client uses RESP3, so that replies have types, except with Redis 5 and older. connect() also
 // authenticates.
 //
-// Errors:  If connect() fails, nothing was sent. If ask() fails, the request may or may not have
+// Errors:  If connect() fails, nothing was sent. If call() fails, the request may or may not have
 //          been executed.
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_CLIENT_HPP
@@ -145,8 +145,7 @@ class Client {
  public:
   using Deadline = std::chrono::steady_clock::time_point;
 
-  // Enables TLS; call it before connect(). The server's certificate must contain the name `host`,
-  // unless that is empty. Returns an error if the files cannot be used.
+  // Enables TLS; call it before connect(). If `host` is not empty, the server's certificate must contain that name. Returns an error if the files cannot be used.
   [[nodiscard]] Result<void> enable_tls(const tls::PemFiles& files, const std::string& host) {
     if (const auto fault =
             tls_context_.load(files, tls::Role::kClient, tls::PeerVerification::kYes)) {
@@ -345,7 +344,6 @@ struct Options {
   std::optional<tls::PemFiles> tls = std::nullopt;
   // Whether the server's certificate must contain the host name. Loopback addresses are exempt.
   bool verifies_host_name = false;
-  // Whether --force was given.
   bool force = false;
   bool shows_all_groups = false;  // --all: `seshat status` shows every Raft group
   bool json = false;
@@ -394,7 +392,7 @@ namespace detail {
 // The outcome of a request or other operation: an exit code, with an error message or a reply.
 struct CommandOutcome {
   ExitCode exit_code = kNotReachable;
-  std::string error_message = {};  // error message for the user; empty if `code` is kDone
+  std::string error_message = {};  // for the user; empty if `exit_code` is kDone
   resp::Value reply = {};
 };
 
@@ -448,7 +446,6 @@ inline std::string error_text_for_user(const std::string& error, const std::stri
   return error;
 }
 
-// Returns the time that is `ms` milliseconds from now.
 inline Deadline deadline_after_ms(std::uint64_t ms) {
   return SteadyClock::now() + std::chrono::milliseconds(ms);
 }
@@ -625,7 +622,7 @@ inline std::vector<HostPort> nodes_in_slots_reply(const resp::Value& slots) {
   return members;
 }
 
-// Prints the error message in `answer`, and returns the exit code in `answer`.
+// Prints the error message of `answer`, and returns its exit code.
 inline int report_failure(const Options& options, const CommandOutcome& answer, std::ostream& out,
                           std::ostream& err) {
   if (options.json) {

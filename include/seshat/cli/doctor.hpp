@@ -5,7 +5,7 @@
 //   the node's own flags ──> settings, certificates
 //                        ──> disk, open files, clock, ports        this machine
 //                        ──> data directory                        if the node does not run
-//                        ──> the other nodes                       peer port, and what they answer
+//                        ──> the other nodes                       reachability, membership
 //                                     └──> Findings (cli/findings.hpp), the worst first
 //
 // It changes nothing.
@@ -265,8 +265,7 @@ class Doctor {
     if (!settings_error->empty()) add_findings({{Severity::kProblem, *settings_error}});
   }
 
-  // Checks the WAL archive for gaps and damage. It first asks the running node for known archive
-  // problems, because reading a hung file system would hang this command too.
+  // Checks the WAL archive for gaps and damage. Reading from a hung file system would hang this command too. So the archive is not read if the running node already reports a problem with it.
   void check_wal_archive() {
     if (!config_.sql.enabled || config_.sql.archive_dir.empty()) return;
     completed_checks_.push_back("the archive in " + config_.sql.archive_dir);

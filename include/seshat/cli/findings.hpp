@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cli/findings.hpp - what `seshat doctor` concludes from its measurements, and what to do.
 //
-//   DiskProbeResult, ClockProbeResult, ... ── diagnose() ──> Finding { severity, what, advice }
+//   DiskProbeResult, PortProbeResult, ... ── diagnose() ──> Finding {severity, description, advice}
+//
 //   PROBLEM  the disk of /data has 100.0MB left; below 536.8MB, nodes refuse new data
 //            -> free some space: delete keys, or enlarge the disk
 //
-// Threads: any; these are pure functions. cli/doctor.hpp measures.
+// Threads: any; these are pure functions. cli/doctor.hpp takes the measurements.
 #ifndef SESHAT_CLI_FINDINGS_HPP
 #define SESHAT_CLI_FINDINGS_HPP
 
@@ -40,7 +41,7 @@ enum class Severity : std::uint8_t {
 // One result of the checks of `seshat doctor`.
 struct Finding {
   Severity severity;
-  std::string description;  // description of the finding, for the user
+  std::string description;
   std::string advice = {};  // how to fix the problem; may be empty
 };
 using Findings = std::vector<Finding>;
@@ -167,7 +168,7 @@ struct ClockProbeResult {
 
 // The result of trying to listen on one of the node's configured addresses.
 struct PortProbeResult {
-  std::string_view setting_name;  // name of the setting, such as "node.client_addr"
+  std::string_view setting_name;  // such as "node.client_addr"
   std::string addr;
   std::string error;  // why listening on `addr` failed; empty on success
 };
@@ -194,8 +195,7 @@ struct PortProbeResult {
                  program_release + ", which may be too old to read it",
              "use seshat " + data_release + " or a newer version"}};
   }
-  if (!is_older_version(data_version, program_release))
-    return {};  // same version: nothing to report
+  if (!is_older_version(data_version, program_release)) return {};  // the same version
   if (can_read_data_of(data_version, program_release)) {
     return {{Severity::kNote, "the data was written by seshat " + data_release +
                                   ", and this program is " + program_release +
@@ -244,8 +244,7 @@ struct PeerProbeResult {
     std::string state;        // membership state, such as "active"; empty: not a member
     std::string incarnation;  // random id of the node's data directory, as 16 hex digits
   };
-  std::optional<MemberEntry> local_node_entry =
-      {};  // the local node as the peer lists it; nullopt: unknown
+  std::optional<MemberEntry> local_node_entry = {};  // nullopt: unknown
 };
 
 // What this node knows about itself.

@@ -1,18 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import.hpp - `seshat import`: copies the keys of a running Redis or Seshat.
 //
-//   ServerKeyScanner (cli/import/running_keys.hpp) ──┬──> a running cluster
+//   ServerKeyScanner (cli/import/running_keys.hpp) ───┬──> a running cluster
 //                                                     └──> a new data directory
 //   --follow, --finish: cli/import/follow.hpp       --verify: cli/import/verify.hpp
 //
-// It first looks at all keys. If Seshat lacks the type of one, nothing is written. All values but
-// strings are read twice, because no command returns the size of their longest element.
+// A first pass checks the type and size of every key. If a key has a type that Seshat does not support, nothing is written. No Redis command reports the size of a collection's longest element, so collections are read twice: once to measure them, and once to copy them.
 //
-// An import into a running cluster stores its position in a small file in the current directory,
-// after every few thousand keys. If it is interrupted, the same command continues from there,
-// unless the source has restarted: then the position has no meaning.
+// An import into a running cluster saves a checkpoint file in the current directory, about every 10,000 keys. After an interruption, running the same command resumes from the checkpoint. A restart of the source invalidates the checkpoint.
 //
-// Memory:  about 16 MB of values at a time, or the largest one.
+// Memory:  about 16 MB of values at a time, or a single larger value.
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_IMPORT_HPP
 #define SESHAT_CLI_IMPORT_HPP
@@ -48,7 +45,7 @@
 
 namespace seshat::cli {
 
-// ---- Where to continue --------------------------------------------------------------------------
+// ---- Checkpoints --------------------------------------------------------------------------------
 
 namespace detail {
 

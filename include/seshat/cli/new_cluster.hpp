@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cli/new_cluster.hpp - writes records into a new data directory: a cluster of one node.
 //
-//   Record ──> SET, RPUSH, ... ──> a node inside this program ──> DIR/restoring/ ── finish() ──> DIR/
+//   Record ──> SET, RPUSH, ... ──> an in-process node ──> DIR/restoring/ ── finish() ──> DIR/
 //
-// The node founds a new cluster, as a node in an empty directory does. So the result is the same as
-// if clients had written the keys, and needs no format of its own. No limit for clients applies.
+// The node bootstraps a new cluster, like any node that starts in an empty directory. The result is the same as if clients had written the keys, so a restore needs no special storage format. The size limits for client requests are raised to their maximum.
 //
-// Guarantees: DIR is a valid data directory only after finish() has succeeded. Otherwise, the
-//             destructor empties it; after a crash, `seshat` refuses it, and create() empties it.
+// Guarantees: DIR is a valid data directory only after finish() has succeeded. After a failure, the
+//             destructor removes the partial data. After a crash, a node refuses to start in DIR,
+//             and the next create() removes the partial data.
 // Memory:     512 MB, or half of the machine's memory if that is less; more for values above 60 MB.
 // Threads:    every function blocks its caller. The node has threads of its own.
 #ifndef SESHAT_CLI_NEW_CLUSTER_HPP
@@ -296,8 +296,7 @@ inline Result<void> NewClusterWriter::poll_until_reply(const Words& words,
 // ---- Writing ------------------------------------------------------------------------------------
 
 // Adds a record to the current batch, and sends the batch when it is full. A large collection spans
-// several records, and batches may run concurrently. So if the record's collection began in an
-// earlier batch, this first waits for the batches in flight.
+// several records, and batches may run concurrently. To keep the elements in order, a batch that continues a collection waits until all earlier batches are done.
 inline Result<void> NewClusterWriter::add(const backup::Record& record) {
   const std::uint64_t shards = settings_.command_line.config.cluster.shards;
   if (const std::uint32_t count = shards > 1 ? kMaxDatabases : kStandardDatabaseCount;

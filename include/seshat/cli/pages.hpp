@@ -4,8 +4,8 @@
 //   $ seshat generate seshat.1 > seshat.1         also seshat.toml.5, seshat.bash, _seshat (zsh)
 //                                                 and seshat.fish
 //
-//   config::kKeys, kValuelessFlags ───────────────> a list of Flag ──> bash, zsh, fish
-//   kSubcommands, kSubcommandFlags ──────────┘            └──> roff with the macros of man(7)
+//   config::setting_definitions(), kValuelessFlags ──┬──> a list of Flag ──> bash, zsh, fish
+//   kSubcommands, kSubcommandFlags ──────────────────┴──> roff with the macros of man(7)
 //
 // `make install` calls `seshat generate` for each file. --help does not list this subcommand,
 // because only people who make packages need it.
@@ -388,7 +388,7 @@ inline std::string fish_completion() {
 
 struct GeneratedFile {
   std::string_view name;
-  std::string (*make_contents)();  // returns the contents of the file
+  std::string (*make_contents)();
 };
 
 inline constexpr auto kGeneratedFiles = std::to_array<GeneratedFile>({

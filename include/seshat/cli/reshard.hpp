@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cli/reshard.hpp - `seshat reshard` and `seshat move`: request a plan, and show its progress.
+// seshat/cli/reshard.hpp - `seshat reshard` and `seshat move`: start a move and show its progress.
 //
-// The cluster does the work (cluster/move_plans.hpp), so these commands may be interrupted. If the node
-// that they ask fails, they ask another member.
+// The cluster itself moves the keys (cluster/move_plans.hpp), so it is safe to interrupt these commands. They poll one node for progress, and switch to another member if that node fails.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_RESHARD_HPP
@@ -142,7 +141,7 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, 
     if (!is_new && SteadyClock::now() < next_report_at) continue;
     next_report_at = deadline_after_ms(5'000);
     err << move_progress_text(status.reply) << "\n" << std::flush;
-    // If this member reports a problem, poll the next one: this member may be partitioned away.
+    // A member that reports a problem may just be cut off from the others, so poll the next one.
     if (!field_as_text(status.reply, "problem").empty()) ++member_index;
   }
 }

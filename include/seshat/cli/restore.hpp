@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cli/restore.hpp - `seshat restore` and `seshat backup verify`: make a cluster from a backup.
+// seshat/cli/restore.hpp - `seshat restore` and `seshat backup verify`.
 //
 //   --data-dir   FILE ──> DatabaseRestorer, NewClusterWriter ──> a new data directory, in one pass
 //   verify       the same, into a temporary directory
@@ -23,8 +23,7 @@ namespace seshat::cli {
 
 namespace detail {
 
-// Returns the hint on how to start the new node, which is appended to the success message. It is
-// empty if the keys went into a running cluster.
+// Returns the end of the success message: a hint on how to start the new node. The hint is empty if the keys went into a running cluster.
 inline std::string start_node_hint(const Options& options) {
   if (options.targets_running_cluster) return {};
   return "; start the node with your settings, or with: seshat --data-dir " + options.data_dir +

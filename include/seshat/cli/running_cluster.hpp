@@ -6,9 +6,9 @@
 //              MULTI, DEL, SESHAT.XRESTORE ..., EXEC
 //              FUNCTION LOAD REPLACE code
 //
-// After a change of leader or a broken connection, the last batch is sent again. This is safe
-// because the same SET has the same result, and a transaction first removes what it has added
-// before. A client that writes the same keys at the same time may lose its write.
+// After a leader change or a broken connection, the last batch is sent again. That is safe: SET is
+// idempotent, and DEL or LTRIM first removes the elements that an earlier attempt added. A client
+// that writes the same keys during the restore may lose its writes.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_RUNNING_CLUSTER_HPP
@@ -54,7 +54,7 @@ inline const resp::Value* find_error(const resp::Value& reply) {
 
 using Words = std::vector<std::string_view>;
 
-// Calls add() with the commands that write the next batch of a collection's elements. Returns
+// Calls `add` with the commands that write the next batch of a collection's elements. Returns
 // whether more elements may remain.
 inline bool emit_element_commands(const backup::Record& record, backup::ElementReader& elements,
                                   const std::function<void(const Words&)>& add) {
@@ -226,7 +226,6 @@ class ClusterWriter final : public backup::RecordSink {
   }
 
   [[nodiscard]] Result<void> finish() override { return send_batch(); }
-  // Returns whether some keys may have been written.
   [[nodiscard]] bool may_have_written_keys() const { return may_have_written_keys_; }
 
   // Sends `count` pipelined requests to the leader, and returns the replies, including permanent
@@ -293,7 +292,7 @@ class ClusterWriter final : public backup::RecordSink {
   // ---- The leader
 
   // Connects to the leader, which CLUSTER SLOTS lists first. If the cluster has several shards,
-  // also sends SESHAT.FORWARD, so that this node forwards requests for shards that it does not
+  // also sends SESHAT.FORWARD, so that the connected node forwards requests for shards that it does not
   // lead.
   [[nodiscard]] detail::CommandOutcome connect_to_leader() {
     if (nodes_.empty()) nodes_ = {options_.address};

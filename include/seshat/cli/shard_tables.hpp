@@ -95,12 +95,12 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
     std::string address;
     std::string state;
     std::uint64_t shard_count = 0;
-    std::uint64_t led_shard_count = 0;  // number of shards that the node leads
-    std::uint64_t lag = 0;              // committed log entries that the node has not applied yet
+    std::uint64_t led_shard_count = 0;
+    std::uint64_t lag = 0;  // committed log entries that the node has not applied yet
     std::uint64_t log_bytes = 0;
   };
   std::map<std::uint64_t, NodeTotals> nodes;
-  std::map<std::uint64_t, bool> has_leader_by_shard;  // shard id -> whether it has a leader
+  std::map<std::uint64_t, bool> has_leader_by_shard;
   for (const resp::Value& row : rows.elements) {
     NodeTotals& node = nodes[detail::field_as_number(row, "node").value_or(0)];
     node.address = detail::field_as_text(row, "address");

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cli/sql.hpp - `seshat sql`: sends SESHAT.SQL to a node, and prints the answer.
+// seshat/cli/sql.hpp - `seshat sql`: sends SESHAT.SQL to a node, and prints the reply.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_SQL_HPP
@@ -80,7 +80,7 @@ namespace seshat::cli {
 }
 
 // Runs `seshat sql`, and returns the exit code. An SQL user's new password comes from PGPASSWORD or
-// is generated. The password is never a command-line argument, which other users could see.
+// is generated. The password is never a command-line argument, because other users of the machine can see those.
 [[nodiscard]] inline int administer_sql(const Options& options, const Environment& environment,
                                         std::ostream& out, std::ostream& err) {
   std::vector<std::string> words = {"SESHAT.SQL"};

@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cli/sql_backup.hpp - the SQL part of `seshat backup`.
 //
-//   BEGIN, READ ...     a base backup, and the WAL so far
-//   PAUSE               at_commit stops; this is the moment of the backup
-//                       the caller begins the backup of the keys
-//   RESUME, READ ...    the WAL up to that moment
+//   BEGIN, READ ...     copies a base backup, and the WAL so far
+//   PAUSE               pauses the outbox; the backup represents this moment
+//                       (the caller now begins the backup of the keys)
+//   RESUME, READ ...    resumes the outbox, and copies the WAL up to the pause
 //
-// So the command of a committed transaction is either executed in the keys, or waits in the outbox.
+// The outbox holds the Redis commands that SQL transactions queue with `at_commit`. Because of the
+// pause, each command in a backup has either been applied to the keys, or is still in the outbox.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_SQL_BACKUP_HPP
@@ -47,8 +48,7 @@ class SqlBackup {
     const Result<std::string> paused = send_backup_command("PAUSE");
     return paused ? Result<void>() : paused.error();
   }
-  // Resumes the Redis commands that SQL transactions queue (at_commit), which copy_and_pause_outbox() has
-  // paused. Then copies the WAL up to that pause.
+  // Resumes the outbox, and copies the WAL up to the moment when copy_and_pause_outbox() paused it.
   [[nodiscard]] Result<void> resume_outbox_and_finish() {
     if (const Result<std::string> resumed = send_backup_command("RESUME"); !resumed)
       return resumed.error();

@@ -49,7 +49,6 @@ struct Subcommand {
   bool is_sql = false;        // true for `seshat sql`, which takes several positional arguments
   bool moves_keys = false;    // true for `seshat reshard` and `seshat move`
   bool is_reshard = false;
-  // Whether this is `seshat move`.
   bool is_move = false;
   bool is_long_running = false;  // the node may take hours to reply
   std::string_view summary;
@@ -58,11 +57,11 @@ struct Subcommand {
   std::string_view success_message = {};
 };
 
-// A command-line flag of one or more subcommands. --help keeps the line breaks in `comment`.
+// A command-line flag of one or more subcommands. --help keeps the line breaks in `help_text`.
 struct SubcommandFlag {
   std::string_view name;
-  std::string_view argument;   // placeholder for the value, such as "FILE"; empty: takes no value
-  std::string_view help_text;  // the flag's help text
+  std::string_view argument;  // placeholder for the value, such as "FILE"; empty: takes no value
+  std::string_view help_text;
   // Points to the member of Subcommand that must be true for a subcommand to accept this flag. If
   // null, every subcommand that sends a RESP command accepts the flag.
   bool Subcommand::* enabling_field = nullptr;

@@ -7,9 +7,9 @@
 //
 //   Value (RESP) ──> {"node": 1, "log_bytes": 4096}     '-' in names becomes '_' in JSON
 //
-//   45%  12,345,678 keys  1.2GB  118.0MB/s              Progress: one line on a terminal
+//   45%  12,345,678 keys  1.2GB  118.0MB/s              ProgressLine: one line on a terminal
 //
-// Threads: any; a Progress has one owner.
+// Threads: any; a ProgressLine has one owner.
 #ifndef SESHAT_CLI_TABLE_HPP
 #define SESHAT_CLI_TABLE_HPP
 

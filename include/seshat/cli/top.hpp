@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cli/top.hpp - `seshat top`: one screen that shows what a cluster does, once a second.
+// seshat/cli/top.hpp - `seshat top`: shows a cluster's activity, refreshed once a second.
 //
 //   NODE  ADDRESS         ROLE       OPS/S     P50     P99  LAG  CLIENTS  MEMORY
 //      1  127.0.0.1:6379  leader    21,450  <2.1ms  <8.2ms    0       51  92.4MB
@@ -7,8 +7,8 @@
 //
 //   any node ── SESHAT.STATUS ──────────────> nodes and their roles
 //   any node ── SESHAT.SQL STATUS ──────────> the primary and its replicas, if there is SQL
-//   each node ── INFO, LATENCY HISTOGRAM ───> what it has answered since the last page
-//   the leader ── SCAN, MEMORY USAGE ───────> the largest keys, kKeysPerBatch keys for each page
+//   each node ── INFO, LATENCY HISTOGRAM ───> the commands served since the last refresh
+//   the leader ── SCAN, MEMORY USAGE ───────> the largest keys; scans kKeysPerBatch per refresh
 //
 // Threads: top() blocks its caller.
 #ifndef SESHAT_CLI_TOP_HPP
@@ -319,9 +319,9 @@ class LargestKeyScanner {
 
   std::uint64_t total_key_count_ = 0;
   std::string last_error_;                 // the error of the last batch; empty: none
-  std::vector<Key> largest_of_last_scan_;  // the largest keys of the last complete scan, if any
+  std::vector<Key> largest_of_last_scan_;  // empty until a scan has completed
   // State of the scan that is in progress
-  std::vector<Key> largest_so_far_;  // the largest keys so far, in descending size
+  std::vector<Key> largest_so_far_;  // in descending size
   std::uint32_t database_ = 0;
   std::string cursor_ = "0";
   std::uint64_t scanned_keys_ = 0;
@@ -502,7 +502,7 @@ class PageBuilder {
 
 // ---- The terminal -------------------------------------------------------------------------------
 
-// Keeps the terminal in raw mode while it exists: key presses arrive at once, without echo. Ctrl-C
+// Puts the terminal in raw mode for the lifetime of this object: key presses arrive at once, without echo. Ctrl-C
 // is read as a key and SIGTERM is blocked, so that the destructor can restore the terminal.
 class RawTerminal {
  public:

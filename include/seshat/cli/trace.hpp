@@ -9,7 +9,7 @@
 //     replicate                 1     0.050     1.200   ##################################
 //       write and fsync         1     0.051     0.800   #######################
 //
-// Threads: any; functions that get a Client block their caller.
+// Threads: any; functions that take a Client block their caller.
 #ifndef SESHAT_CLI_TRACE_HPP
 #define SESHAT_CLI_TRACE_HPP
 

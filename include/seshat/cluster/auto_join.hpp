@@ -1,20 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/auto_join.hpp - cluster.auto_join: with the same settings, an empty node founds a
-// cluster, joins one, or replaces the member that it was before it lost its data.
+// seshat/cluster/auto_join.hpp - cluster.auto_join: a node without data decides by itself whether
+// to found a cluster, to join one, or to rejoin after it has lost its disk.
 //
-// It keeps asking all of initial_members to let it join (cluster/joining.hpp). Each reply has a
-// FounderReport.
+// The node keeps sending join requests to all initial members (cluster/joining.hpp). Each reply has
+// a FounderReport. A node is "undecided" until it belongs to a cluster. Its "incarnation" is the id
+// of its data directory.
 //
-//   undecided ──┬── a leader accepts it ───────────────────────────────────> a learner
-//               ├── it is the first founder, and all others are undecided ─> a founder: it lists
-//               │                                                            their incarnations
-//               └── a founder's list has its incarnation ──────────────────> a founder
+//   undecided ──┬── a leader accepts it ────────────────────────────────> learner
+//               ├── it has the lowest id, and all others are undecided ─> founder; it makes the
+//               │                                                         list of founders
+//               └── its incarnation is in a list of founders ───────────> founder
 //
-// If the cluster knows its id with another incarnation, the leader first removes that member, as
+// If a member has the same id but another incarnation, the leader first removes that member, as
 // `seshat leave` does. So a node that has lost its disk never inherits a vote.
 //
-// Invariants: 1. A list is made only if, at one moment, all founders were undecided, and none had
-//                heard of a cluster. So no founder had data.
+// Invariants: 1. A list of founders is made only if, at one moment, all founders were undecided,
+//                and none had heard of a cluster. So no founder had data.
 //             2. After that moment, no node accepts an older list.
 // Threads:    the loop. No I/O.
 #ifndef SESHAT_CLUSTER_AUTO_JOIN_HPP
@@ -86,13 +87,11 @@ class AutoFounding {
   // The id of each node's data directory (its incarnation).
   using Incarnations = std::map<NodeId, std::uint64_t>;
 
-  // How long all initial members must report that they have no cluster before they found one. An
-  // existing cluster dials its missing nodes every second, so it is noticed within this time.
+  // How long all initial members must report that they have no cluster before a new cluster is created. An existing cluster dials its missing nodes every second, so they hear from it within this time.
   static constexpr std::uint64_t kFoundingDelayMs = 2'000;
 
   [[nodiscard]] NodeId first_founder() const { return settings_.initial_members.begin()->first; }
-  // Records the decision to create a new cluster. `founders` has the data directory ids of its
-  // members.
+  // Records the decision to create a new cluster. `founders` has the incarnation of each member.
   void become_founder(const Incarnations& founders) {
     origin_ = {settings_.initial_members, {}, founders};
     own_report_.is_undecided = false;
@@ -111,7 +110,6 @@ class AutoFounding {
   // they belong to no cluster yet.
   Incarnations stable_founders_;
   std::uint64_t founders_stable_since_ms_ = 0;
-  // The record of the cluster's founders; nullopt until this node has become a founder.
   std::optional<Origin> origin_;
 };
 
@@ -157,8 +155,7 @@ inline std::string AutoFounding::end_join_round(std::uint64_t now_ms) {
   for (const GroupId shard : placement.shards_on_node(node)) {
     const NodeId leader = placement.leader(shard);
     const GroupInfo& plan = *placement.shard_map_entry(shard);
-    // Count the running replicas too, because a leader needs an election timeout to notice that it
-    // has lost its majority.
+    // A leader needs an election timeout to notice that it has lost its majority. So having a leader is not enough: count the running replicas too.
     const bool has_majority =
         leader != NodeId{} && leader != node &&
         2 * std::ranges::count_if(plan.replicas, is_running) > std::ssize(plan.replicas);

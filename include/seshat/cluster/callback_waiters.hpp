@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/callback_waiters.hpp - Waiters that call a function, for other threads' requests.
+// seshat/cluster/callback_waiters.hpp - Waiters that pass a request's result to a callback.
 //
 // Threads: the loop. Needs: cluster/replica.hpp.
 #ifndef SESHAT_CLUSTER_CALLBACK_WAITERS_HPP

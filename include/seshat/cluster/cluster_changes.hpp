@@ -1,23 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/cluster_changes.hpp - membership changes: from a request to the configuration of
 // every Raft group.
-//   join, leave, promote ──> requests ──> next_membership_record() ──> record of the system group (membership.hpp)
-//   (calls, SESHAT.*)                                            │ desired state
-//                                  the leader of each group: reconcile_configuration()
-//                                                                v
-//                                       Raft's configurations, system group first
-//                                                                │ actual state
-//                     caught up: active <── next_membership_record() <──────┴──> out of all groups: removed
+//
+//   join, leave, promote (RPCs and SESHAT.* commands)
+//        │ next_membership_record()
+//        v
+//   desired state: the membership record in the system group (membership.hpp)
+//        │ reconcile_configuration(),         ^ next_membership_record():
+//        │ on the leader of each group        │   a learner has caught up: kActive
+//        v                                    │   a leaving node is in no group: kRemoved
+//   actual state: the Raft configuration of each group
 //
 // All decisions depend on the record and on the actual configurations, not on earlier requests. So
 // a new leader can continue a change that its predecessor began.
 // Rules:   One change at a time in each group (raft.hpp ensures this). A data group changes only
 //          after the system group has committed its own change. A leaving node first transfers its
-//          leadership. A change after which no majority could be reached is refused unless forced.
-//          The last voter can't leave. Many shards follow their map instead of the record
-//          (cluster/placement.hpp), and a node leaves only when its replicas have moved away.
+//          leadership. A change that would leave no reachable majority is refused unless forced.
+//          The last voter can't leave. In a cluster with many shards, the shard map determines
+//          each shard's members (cluster/placement.hpp), and a node leaves only after its replicas
+//          have moved away.
 // Threads: the loop.
-// Needs:   cluster/membership.hpp, cluster/replica.hpp. No I/O: the node calls other nodes for it.
+// Needs:   cluster/membership.hpp, cluster/replica.hpp. No I/O: RPCs go through OtherNodes.
 #ifndef SESHAT_CLUSTER_CLUSTER_CHANGES_HPP
 #define SESHAT_CLUSTER_CLUSTER_CHANGES_HPP
 
@@ -177,7 +180,6 @@ class ClusterChanges {
     requested_states_.erase(node);
   }
 
-  // Handles a node's request to join the cluster.
   void handle_join_request(const JoinRequest& request, ReplyCallback answer);
   // Executes an admin request, or refuses it if this node does not lead the system group.
   void handle_admin_request(const AdminRequest& request, ReplyCallback answer);
@@ -241,8 +243,7 @@ class ClusterChanges {
 
   // Changes the group's Raft configuration to match the membership record or the shard map.
   void reconcile_configuration(GroupId group, Replica& replica);
-  // Returns whether this node has heard from the system group's leader since it became the leader
-  // of `group`. Until then it may be partitioned, and its membership record may be stale.
+  // Returns whether this node, since becoming the leader of `group`, has heard from the system group's leader. Until then this node may be partitioned, and its membership record may be stale.
   [[nodiscard]] bool has_heard_from_system_leader(GroupId group, const raft::Raft& raft) {
     const raft::Raft& system_raft = system_replica().raft();
     if (system_raft.is_leader()) return true;
@@ -295,8 +296,7 @@ class ClusterChanges {
   template <class IndexOf>
   [[nodiscard]] bool has_applied_up_to(NodeId node, IndexOf index_of) const;
   // Returns whether `node` is a member of every group and has applied the current configurations.
-  // Until then `node` must not vote: if its id was used before, older log entries may name it as
-  // the only voter, and it would elect itself.
+  // Until then `node` must not become a voter. If its id was used before, an older log entry may name that id as the only voter, and the node would elect itself.
   [[nodiscard]] bool has_applied_configs(NodeId node) const {
     return has_applied_up_to(node, [node](GroupId, const raft::Raft& raft) -> std::optional<Index> {
       if (!raft.configuration().has(node)) return std::nullopt;
@@ -335,9 +335,7 @@ class ClusterChanges {
            std::any_of(voters.begin(), voters.end(),
                        [&](NodeId voter) { return voter != node && is_voter_everywhere(voter); });
   }
-  // Returns whether the voters other than `node` could elect a leader: a majority of them must be
-  // allowed to vote. A new founding member may vote only after it has applied the membership record
-  // (Membership::may_vote), and only a leader can send it that record.
+  // Returns whether the voters other than `node` could elect a leader, that is, whether a majority of them may vote. A founding member may vote only after it has applied the membership record (Membership::may_vote). Without a leader, it would never receive that record.
   [[nodiscard]] bool can_elect_without(NodeId node) const {
     std::vector<NodeId> voters = membership_.desired_configuration().voters;
     if (std::erase(voters, node) == 0) return true;  // a learner has no vote
@@ -394,13 +392,12 @@ class ClusterChanges {
 
   Options options_;
   Membership& membership_;
-  std::map<GroupId, Replica*>
-      cluster_wide_replicas_;                   // replicas of the groups that are on every node
-  std::map<GroupId, Replica*> shard_replicas_;  // replicas of the shards placed on selected nodes
+  std::map<GroupId, Replica*> cluster_wide_replicas_;  // groups that are on every node
+  std::map<GroupId, Replica*> shard_replicas_;         // shards placed on selected nodes
   // The SQL group's replica, or null; it is added to `cluster_wide_replicas_` once the group has voters.
   Replica* sql_replica_ = nullptr;
   Placement* placement_;
-  // What this node knew about the system group when it became the leader of another group.
+  // What this node knew about the system group when this node became the leader of another group.
   struct LeadershipStart {
     Term term;
     Term system_term;
@@ -623,7 +620,7 @@ inline void ClusterChanges::set_preferred_leader(const AdminRequest& request,
 // that this node leads are transferred.
 //
 // Two requests with different targets could move the leadership back and forth until they time out.
-// So a request stops trying in a group once the target has led it, or after kMaxTransferAttempts attempts.
+// So a request stops trying in a group once the target has led that group, or after kMaxTransferAttempts attempts.
 inline void ClusterChanges::transfer_leadership(const AdminRequest& request, bool everywhere,
                                                 ReplyCallback answer) {
   const NodeId to = request.node;
@@ -725,7 +722,7 @@ inline std::optional<ClusterMembership> ClusterChanges::next_membership_record(
     const NodeId node = request->first;
     const MemberState wanted = request->second.state;
     const auto current_state = membership_.member_state(node);
-    // Check the request again: an earlier leader's entries may have changed the membership since.
+    // Entries from an earlier leader may have changed the membership, so check the request again.
     const bool is_last = membership_.desired_configuration().voters == std::vector<NodeId>{node};
     const bool possible = current_state && *current_state != MemberState::kRemoved &&
                           *current_state != wanted && !(wanted == MemberState::kLeaving && is_last);

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/event_writer.hpp - what a node's Raft groups do, as a stream of events to look at.
+// seshat/cluster/event_writer.hpp - reports what a node's Raft groups do as a stream of events.
 //
 //   raft::Raft ── on_received, on_step, on_sending ──> EventWriter ── lines of JSON ──> EventSink
 //
-// The writer compares the state of the core after each step with the state that it has reported,
-// and reports the difference: a new role, entries in the log, a higher commit index. The core knows
-// nothing of it. docs/events.md describes the events.
+// After each step, the writer compares the Raft core's state with the last reported state, and
+// reports the difference: a new role, new log entries, a higher commit index. The core does not
+// know about the writer. docs/events.md describes the events.
 //
-// If the sink refuses an event, the next one of its kind covers the same entries, so a reader's
-// picture is complete again as soon as the sink accepts one. Only messages are lost for good.
+// A busy sink may skip an event. The next event of the same kind then includes the skipped change,
+// so a reader catches up. Only skipped events about messages are lost permanently.
 //
 // Replica calls the writer through RaftListener. A program that drives raft::Raft itself does this:
 //
@@ -16,7 +16,7 @@
 //   writer.on_step(group, raft);             // after each call that changes `raft`
 //   writer.on_sending(group, message);       // for each of Ready::messages
 //
-// Cost:    none while no node has a writer as its listener.
+// Cost:    none, unless a writer is installed as the node's listener.
 // Threads: none inside; one owner makes every call.
 #ifndef SESHAT_CLUSTER_EVENT_WRITER_HPP
 #define SESHAT_CLUSTER_EVENT_WRITER_HPP
@@ -40,7 +40,7 @@
 
 namespace seshat {
 
-// Returns why a node will refuse its vote, in plain English, or nullopt if it will grant it. Checks
+// Returns why a node will refuse its vote, in plain English, or nullopt if the vote will be granted. Checks
 // the rules of raft::Raft in the same order as the core does. Call it before `raft` handles
 // `message`, whose body is `request`.
 [[nodiscard]] inline std::optional<std::string> why_vote_is_refused(
@@ -105,8 +105,7 @@ class EventWriter final : public RaftListener {
     groups_[group] = {};
     write_state(group, raft, EventKind::kStart);
   }
-  // Writes the full state of a group, for readers that join the stream at this point. The writer
-  // ignores a group until it is passed to this function or to on_start().
+  // Writes the full state of a group, for readers that join the stream at this point. The writer reports only groups that were passed to this function or to on_start().
   void write_state(GroupId group, const raft::Raft& raft, EventKind kind = EventKind::kState) {
     groups_[group].id = group;
     write_full_state(kind, groups_[group], raft);
@@ -165,10 +164,10 @@ class EventWriter final : public RaftListener {
     std::uint64_t election_timeout_ms = 0;
     std::uint64_t election_elapsed_ms = 0;
     std::uint64_t timer_reported_at_us = 0;
-    bool has_unreported_timer_restart = false;  // no event shows the timer's last restart yet
+    bool has_unreported_timer_restart = false;
     bool is_installing = false;
-    bool has_lost_leader_connection = false;  // the connection to the leader broke
-    std::vector<PeerProgress> peers;          // the followers' progress at the last on_step()
+    bool has_lost_leader_connection = false;
+    std::vector<PeerProgress> peers;  // the followers' progress at the last on_step()
     // The message that Raft is about to handle and, for a RequestVote, this node's decision
     const raft::Message* message = nullptr;
     std::optional<VoteDecision> vote;
@@ -507,8 +506,7 @@ inline void EventWriter::write_full_state(EventKind kind, ReportedGroup& reporte
   report_election_timer(reported, raft);
 }
 
-// Copies the state of `raft` into `reported`. Resets the reported lease and election timeout, so
-// that both get events of their own: a "state" event does not include them.
+// Copies the state of `raft` into `reported`. A "state" event does not include the lease and the election timeout. So these two are reset, which gives each an event of its own.
 inline void EventWriter::copy_state(ReportedGroup& reported, const raft::Raft& raft) {
   reported.lease_until_ms = 0;
   reported.election_timeout_ms = 0;
@@ -687,7 +685,7 @@ inline void EventWriter::report_members(ReportedGroup& reported, const raft::Raf
   write_line(EventKind::kMembers, line, "6");
 }
 
-// ---- What only a leader has
+// ---- Leader state
 
 // Writes events for the followers' progress and for snapshot transfers. A busy sink may skip
 // progress events, but snapshot events are always written.

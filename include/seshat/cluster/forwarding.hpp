@@ -1,27 +1,33 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/forwarding.hpp - a follower sends client requests to the leader.
 //
-//   the follower                           the peer channel                   the leader
-//   forward_write(operation) ── ForwardedRequest{id, operation} ──> stamps and proposes, waits until applied
-//   waiter.on_done(outcome) <── ForwardedReply{id, outcome} ────┘
+//   follower                  peer channel                       leader
 //
-//   request_read_index(): all reads of one loop iteration in one request
-//        ──────────────── ForwardedRequest{id, after_id} ──> waits until it may read (ReadIndex)
-//   applied up to there? waiter.on_readable() <── ForwardedReply{id, index, its clock} ──┘
+//   forward_write() ───────── ForwardedRequest{id, operation} ─> timestamps and proposes the write
+//   waiter.on_done() <─────── ForwardedReply{id, outcome} ────── replies once it is applied
 //
-//   read_remotely(): a read of a node that has no replica
-//        ──────────────── RpcRequest{id, body} ──> waits until it may read, and executes it
-//   waiter.on_done(outcome) <── RpcReply{id, body} ────┘
+//   request_read_index() ──── ForwardedRequest{id, after_id} ──> confirms that it leads (ReadIndex)
+//   waiter.on_readable(), <── ForwardedReply{id, index, time} ── replies with its applied index
+//   once `index` is applied
+//
+//   read_remotely() ───────── RpcRequest{id, body} ────────────> confirms that it leads (ReadIndex)
+//   waiter.on_done() <─────── RpcReply{id, body} ─────────────── executes the read and replies
+//
+// request_read_index() batches the reads of one loop iteration. read_remotely() is for a node that
+// has no replica of the group.
 //
 // Guarantees: Requests of one node arrive in order or are lost, and are never sent twice. A leader
-// accepts only requests that were sent to it in its current term. A write that was sent but not
-// answered may have been applied: kUnknown or kTimeout. A write that was refused or never sent was
-// not applied. A read sees the earlier writes of its connection, answered or not.
-// Bounds:     for each group, kMaxPendingRequests own requests with kMaxPendingSizeBytes of operations, and
-//             kMaxPendingRequests requests from each other node. Further ones are refused with kBusy. To
-//             avoid that, the owner delays writes while should_delay_writes(). A leader executes remote reads
-//             only as fast as their replies leave. While its log is full, it delays kMaxDelayedBytes of
-//             requests for half of their timeout; beyond that, it refuses them with kLogFull.
+//             accepts only requests that were sent to it in its current term. A write that was sent
+//             but not answered may have been applied; it fails with kUnknown or kTimeout. A write
+//             that was refused or never sent was not applied. A read sees the earlier writes of its
+//             connection, answered or not.
+// Bounds:     For each group, a node has at most kMaxPendingRequests requests in flight, and about
+//             kMaxPendingSizeBytes. A leader accepts kMaxPendingRequests from each other node.
+//             Further requests are refused with kBusy. To avoid that, the owner holds back writes
+//             while should_delay_writes() is true.
+//             A leader executes remote reads only as fast as it can send their replies.
+//             While its log is full, a leader queues up to kMaxDelayedBytes of requests, each for
+//             up to half its timeout. Beyond these limits, it refuses writes with kLogFull.
 // Threads:    the loop.
 // Needs:      cluster/replica.hpp, format/records.hpp. The owner sends the messages (Host).
 #ifndef SESHAT_CLUSTER_FORWARDING_HPP
@@ -51,7 +57,7 @@ class Forwarding {
  public:
   static constexpr std::size_t kMaxPendingRequests = 65536;
   static constexpr std::size_t kMaxPendingSizeBytes = 64U << 20;
-  // Total size of the requests that may wait for room in the logs of all groups.
+  // Limits the size of the requests that wait for room in a log, summed over all groups.
   static constexpr std::size_t kMaxDelayedBytes = 32U << 20;
   // A request's timeout grows by 1 ms for every kMinTransferBytesPerMs bytes of its size.
   static constexpr std::size_t kMinTransferBytesPerMs = 4'000;
@@ -122,7 +128,7 @@ class Forwarding {
     if (follows_write) batch.after_id = std::max(batch.after_id, after_id);
     batch.readers.push_back(&waiter);
   }
-  // Sends a read to the leader, which executes it once its state is new enough. Remote reads and
+  // Sends a read to the leader for execution. Remote reads and
   // writes use different queues, so the read is held back until the write `after_id` is answered.
   void read_remotely(GroupId group, std::uint64_t after_id, std::string body, Waiter& waiter) {
     if (in_flight_write_ids_.contains(after_id)) {
@@ -160,8 +166,7 @@ class Forwarding {
     const auto answered = last_answered_write_index_.find(group);
     return answered == last_answered_write_index_.end() ? Index{} : answered->second;
   }
-  // Returns whether further writes should wait because too many requests are in flight. The limit
-  // is low because, if the leader is lost, all these requests fail in one event loop iteration.
+  // Returns whether further writes should wait because too many requests are in flight. If the leader is lost, all of them fail in one event loop iteration, so the limit is kept low.
   [[nodiscard]] bool should_delay_writes(GroupId group) const {
     const auto load = in_flight_totals_.find(group);
     return load != in_flight_totals_.end() && (load->second.count >= kMaxPendingRequests / 16 ||
@@ -176,7 +181,7 @@ class Forwarding {
 
   // ---- events
   void receive(NodeId from, const ForwardedRequest& request);
-  // Serves the requests that have waited for room in the log. Call it before Replica::pump().
+  // Serves the requests that have waited for room in the log. Call it before Replica::process_ready().
   void serve_delayed_requests();
   void receive(NodeId from, ForwardedReply reply) {
     const auto found = sent_requests_.find(reply.id);
@@ -360,7 +365,7 @@ class Forwarding {
   }
   // Returns why a request is refused while `group` has no known leader.
   [[nodiscard]] Refusal no_leader_refusal(GroupId group) const {
-    // `group` is unknown for a backup request, which belongs to no Raft group.
+    // A backup request belongs to no Raft group, so there may be no replica for `group`.
     if (!replicas_.contains(group)) return Refusal::kNotLeader;
     return leadership(group).lacks_quorum ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
@@ -447,8 +452,7 @@ class Forwarding {
   // This node's requests in flight, by id. Ids increase in the order of sending.
   SentRequestMap sent_requests_;
   std::set<std::uint64_t> in_flight_write_ids_;  // ids of the writes in sent_requests_
-  std::map<GroupId, InFlightTotals>
-      in_flight_totals_;  // count and size of requests in `sent_requests_`
+  std::map<GroupId, InFlightTotals> in_flight_totals_;
   // Unsent reads, by group and by whether they follow an unanswered write.
   std::map<std::pair<GroupId, bool>, ReadBatch> read_batches_;
   // The latest clock reading received from each group's current leader.
@@ -702,8 +706,7 @@ inline void Forwarding::serve_request(NodeId from, const ForwardedRequest& reque
   replica.read(after, incoming);
 }
 
-// Executes queued remote reads, a few at a time and only while their replies can be sent. This
-// bounds memory: a reply may be a million times as large as its request.
+// Executes queued remote reads, a few at a time and only while their replies can be sent. A reply may be a million times as large as its request, so unsent replies could otherwise exhaust memory.
 inline void Forwarding::run_remote_reads() {
   constexpr std::size_t kMaxRunningReads = 4;  // concurrent reads per requesting node and group
   for (auto& [key, reads] : remote_reads_) {

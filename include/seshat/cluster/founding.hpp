@@ -2,14 +2,15 @@
 // seshat/cluster/founding.hpp - how a node began: alone, as a founder of a cluster, or by joining
 // one.
 //
-//   first start     settings ─────────────> Origin, on disk before the node opens a port
-//   later starts    Origin + settings ────> resolve_origin(): the same Origin, a warning, or an error
+//   first start    settings ──────────> Origin, written to disk before the node opens a port
+//   later starts   Origin + settings ─> resolve_origin(): the same Origin, a warning, or an error
 //
-// The Origin is recorded because a node may be restarted with other settings. A founder without its
-// list of members, or a node that had not joined yet, would otherwise found a second cluster.
+// A node may be restarted with different settings: a founder without cluster.initial_members, or a
+// joining node without cluster.join_addr. Without the stored Origin, such a node would create a
+// second cluster.
 // Guarantees: one cluster never becomes two, whatever the settings of a later start are.
 // Threads:    none inside.
-// Needs:      format/records.hpp, base/result.hpp. No I/O: the simulator uses it as it is.
+// Needs:      format/records.hpp, base/result.hpp. No I/O, so the simulator runs the same code.
 #ifndef SESHAT_CLUSTER_FOUNDING_HPP
 #define SESHAT_CLUSTER_FOUNDING_HPP
 
@@ -72,7 +73,7 @@ struct ResolvedOrigin {
   std::string warning;  // which settings are ignored, and why; empty: none
 };
 
-// Returns a hash of the founding settings, which nodes compare until their cluster has an id. The
+// Returns a hash of the founding settings. Nodes compare their hashes until their cluster has an id. The
 // hash is FNV-1a over "id=addr," for each founder, then over `shards` if that exceeds 1.
 [[nodiscard]] inline std::uint64_t founders_hash(const std::map<NodeId, std::string>& founders,
                                                  std::uint32_t shards) {
@@ -115,7 +116,7 @@ inline std::string to_text(const Origin& origin) {
 }
 
 // Returns whether `settings` contradict how the node was first started. The only member of a
-// cluster may change its address, because no other node uses it.
+// cluster may change its address, because no other node connects to it.
 inline bool contradicts_origin(const Origin& origin, const FoundingSettings& settings) {
   if (!settings.join_addr.empty()) return !origin.has_join_address();
   if (settings.initial_members.empty()) return false;

@@ -1,14 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/joining.hpp - a new node joins an existing cluster.
 //
-//   cluster.join_addr ──> ask ──> kNotLeader ──> ask the leader ──> kAccepted: this node is a learner
-//                          ^  └── kNotReady, no answer ──┐
-//                          └── every 2 s, all known addresses ──> after 5 attempts: fatal_error()
+//   join request to ──┬── kAccepted ───────────> this node is a learner
+//   cluster.join_addr ├── kNotLeader ──────────> send the request to the leader
+//                     └── kNotReady, no reply ─> retry all known addresses every 2 s;
+//                                                after 5 attempts: fatal_error()
 //
 // kDuplicateId, kWrongCluster and kRefused are final: trying again would not help.
-// With cluster.auto_join, it asks all founders, and never gives up (cluster/auto_join.hpp).
+// With cluster.auto_join, the node sends its request to all initial members, and the number of
+// attempts is unlimited (cluster/auto_join.hpp).
 //
-// Threads: the loop. No I/O: the owner makes the calls.
+// Threads: the loop. No I/O: the owner sends the RPCs.
 #ifndef SESHAT_CLUSTER_JOINING_HPP
 #define SESHAT_CLUSTER_JOINING_HPP
 
@@ -150,7 +152,7 @@ class ClusterJoiner {
         "has a leader (seshat status)";
   }
 
-  std::vector<std::string> member_addrs_;  // addresses of the known members
+  std::vector<std::string> member_addrs_;
   SendRpc send_rpc_;
   std::optional<AutoFounding> auto_founding_;
   std::string wait_reason_ = "the other nodes";

@@ -1,25 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/membership.hpp - which nodes are members, which may vote, and which are refused.
 //
-//   initial_members ─┐
-//   handshakes ──────┼──> Membership ──> why_peer_is_refused(hello): whether to accept a peer
-//   system group ────┘              ├──> may_vote(): a node without data may have voted before
-//                                   ├──> membership_proposal(): the next record of the system group
-//                                   └──> desired_configuration(): voters and learners of every group
+//   initial_members ─┐                 ┌─> why_peer_is_refused(): whether to accept a peer
+//   handshakes ──────┼──> Membership ──┼─> may_vote(): whether this node may vote
+//   system group ────┘                 ├─> membership_proposal(): the next membership record
+//                                      └─> desired_configuration(): the voters and learners
 //
-// The record contains the desired state. The leader of each group changes Raft's configuration to
-// match it (cluster/cluster_changes.hpp):
+// The system group stores the membership record, which has the desired state of each member. Each
+// group's leader changes its Raft configuration to match the record (cluster/cluster_changes.hpp):
 //
 //   join ──> joining ── caught up ──> active ── leave ──> leaving ── out of all groups ──> removed
-//            (learner)                (voter)                       the id may join again, without data
+//            (learner)                (voter)
 //
-// Every data directory has a random incarnation. The leader of the system group records it with the
-// node (NodeInfo). A node that returns with another incarnation has lost its log and its votes, and
-// is refused.
+// A removed node may join again under the same id, with an empty data directory.
+//
+// Every data directory has a random id, its incarnation. The membership record stores the
+// incarnation of each node (NodeInfo). A node that returns with another incarnation has lost its
+// log and its votes, and is refused.
 //
 // Guarantees: a node that lost its data never votes under its old id.
 // Threads:    none inside; the loop.
-// Needs:      format/records.hpp. No clock, no I/O: the simulator can use it as it is.
+// Needs:      format/records.hpp. No clock, no I/O, so the simulator runs the same code.
 #ifndef SESHAT_CLUSTER_MEMBERSHIP_HPP
 #define SESHAT_CLUSTER_MEMBERSHIP_HPP
 
@@ -61,8 +62,7 @@ class Membership {
     set_initial_members(std::move(addresses));
   }
 
-  // Keeps this node's recorded address ("a.example.com") if its current address is only the short
-  // form ("a"), which peers may not resolve. Call it if the address was guessed from the host name.
+  // Keeps this node's recorded address ("a.example.com") if its current address is only the short form ("a"). Peers may be unable to resolve the short form. Call it if the address was guessed from the host name.
   void keep_qualified_addr() {
     const std::string recorded = peer_addr(self_.node_id);
     const std::optional<HostPort> before = split_address(recorded);
@@ -93,8 +93,7 @@ class Membership {
     self_.shards = initial_shard_count(map);
     set_initial_members(initial_members_);
   }
-  // Returns whether `peer` has joined so recently that this node does not list it yet. The evidence
-  // is that the peer knows the cluster id, which it can only have learned from a member.
+  // Returns whether `peer` has joined so recently that this node does not list it yet. Such a peer knows the cluster id, and can only have learned that id from a member.
   [[nodiscard]] bool has_just_joined(const Hello& peer) const {
     return is_from_this_cluster(peer) && !was_removed(peer) &&
            !member_addrs().contains(peer.node_id);
@@ -114,8 +113,7 @@ class Membership {
   // Records that the peer `id` has accepted this node.
   void on_accepted_by_peer(NodeId id) { refusing_peers_.erase(id); }
   void forget_peer(NodeId id) { peer_hellos_.erase(id); }
-  // Forgets peers that have been silent for some seconds. Otherwise a misconfigured founder would
-  // keep the others from founding the cluster even after it was stopped. Call it once a second on a
+  // Forgets peers that have been silent for some seconds. Otherwise a misconfigured founder that has been stopped would still keep the others from founding the cluster. Call this once a second on a
   // node without a log or a vote.
   void forget_silent_peers(const std::function<bool(NodeId)>& is_connected);
   // Returns whether peer `id` was last accepted with the data directory id `incarnation`.
@@ -294,8 +292,7 @@ class Membership {
   [[nodiscard]] bool is_from_replaced_cluster(const Hello& hello) const {
     return record_ && !hello.cluster_id.empty() && hello.cluster_id == record_->recovered_from;
   }
-  // Returns whether the peer has a newer membership record of this cluster. Such a peer skips the
-  // membership checks: a leader has accepted it, and this node may need to get the record from it.
+  // Returns whether the peer has a newer membership record of this cluster. A leader has accepted such a peer, and this node may depend on the peer for the newer record. So the membership checks are skipped.
   [[nodiscard]] bool peer_has_newer_record(const Hello& hello) const {
     const std::uint64_t ours = record_ ? record_->membership_version : 0;
     return hello.membership_version > ours && !why_other_cluster(hello);
@@ -395,8 +392,7 @@ inline std::optional<std::string> Membership::why_other_cluster(const Hello& hel
            self_.cluster_id + ": check addresses and data directories";
   }
   if (hello.members_hash == self_.members_hash) return std::nullopt;
-  // Accept the peer if its cluster id matches that of a peer that was accepted earlier. The member
-  // lists can differ if this node is a founder that started after new members had joined.
+  // The member lists can differ if this node is a founder that started late, after new members had joined. So accept the peer if an already accepted peer has the same cluster id.
   const bool is_cluster_of_founders =
       !hello.cluster_id.empty() &&
       std::any_of(peer_hellos_.begin(), peer_hellos_.end(),
@@ -624,7 +620,7 @@ inline void Membership::on_join_accepted(const ClusterMembership& membership) {
 // Without a membership record:
 // - A node that joins a cluster may not vote; a leader will accept it.
 // - A founder may vote if it has data, or if all founders have agreed on its data directory id.
-// - A founder without data may vote while no known peer has data or refuses the founder.
+// - A founder without data may vote unless a known peer has data or has refused it.
 inline bool Membership::may_vote(GroupId group, bool has_voted) const {
   if (record_) {
     const auto member = record_->members.find(self_.node_id);

@@ -5,13 +5,14 @@
 //                         EVAL ... b  ── in the log, entry 40, after (node 1, 7) ─> ├─> a, b, c
 //                         PUBLISH c   ── from node 1, number 8, after (log, 40) ──> ┘
 //
-// The message of a script comes with the log, and all others directly from their node. Either path
-// may be faster. So a message names the last one that its node has sent on the other path, and
-// waits for it. That one was sent earlier, so two messages never wait for each other.
+// A message that a script publishes travels through the Raft log. All other messages are sent
+// directly by their node. Either path may be faster. So each message waits for its predecessor: the
+// last message that the same node sent on the other path. A predecessor is always older, so two
+// messages never wait for each other.
 //
 // Guarantees: The messages of each source keep their order.
-// Bounds:     A message waits for kMaxWaitMs at most, because the other one may be lost. If more
-//             than kMaxQueuedBytes wait, the oldest ones stop waiting.
+// Bounds:     A predecessor may be lost, so a message waits for at most kMaxWaitMs. If the waiting
+//             messages exceed kMaxQueuedBytes, the oldest ones are delivered at once.
 // Threads:    the loop.
 #ifndef SESHAT_CLUSTER_MESSAGE_ORDER_HPP
 #define SESHAT_CLUSTER_MESSAGE_ORDER_HPP
@@ -108,7 +109,7 @@ class MessageReorderBuffer {
     std::uint64_t lost_message_number = 0;
   };
 
-  // Returns whether no message needs to wait for `id`, because it is 0, was handled or was lost.
+  // Returns whether message `id` was handled or lost, so that no other message must wait for it. Also true for the number 0, which means "no predecessor".
   [[nodiscard]] bool is_handled(MessageId id) const {
     if (id.number == 0) return true;
     const auto found = sources_.find(id.source);
@@ -153,7 +154,6 @@ class MessageReorderBuffer {
   // The waiting messages and delivery progress of each publisher.
   std::map<NodeId, Source> sources_;
   std::size_t queued_bytes_ = 0;
-  // Whether deliver_ready_messages() may find queued messages that can be delivered now.
   bool may_have_ready_messages_ = false;
 };
 

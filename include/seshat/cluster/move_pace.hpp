@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/move_pace.hpp - decides when a move of keys pauses.
+// seshat/cluster/move_pace.hpp - throttles a key migration between shards.
 //
 //   │ work: 200 ms │ pause: 50 to 800 ms │ work │ pause │ ...
 //
-// It compares the clients' latency during the work with that during the pauses. The more the work
-// delays them, the longer the next pause is, so that they keep four fifths of their speed. Without
-// clients, there is no pause. An operator can set a fixed rate instead.
+// The migration alternates between work and pauses. MoveThrottle compares the clients' latency in
+// the two. The more the work slows clients down, the longer the next pause is. The goal is that
+// clients keep 80% of their normal speed. Without clients, there are no pauses. An operator can set
+// a fixed rate instead.
 //
 // Threads: one owner. It does no I/O, and reads no clock.
 #ifndef SESHAT_CLUSTER_MOVE_PACE_HPP
@@ -91,11 +92,9 @@ class MoveThrottle {
   }
 
   // Returns the clients' speed while keys are copied, as a fraction of their speed during pauses.
-  // Compares request rates as well as latencies, because the measured latency covers neither the
-  // clients of other nodes nor the time that requests wait in a socket.
+  // The measured latency misses the clients of other nodes, and the time that requests wait in a socket. So request rates are compared too.
   [[nodiscard]] double relative_client_speed() const {
-    // This value is added to both request rates to damp noise, because the periods are too short to
-    // measure lower rates.
+    // The periods are too short to measure request rates below this value. Adding it to both rates damps that noise.
     constexpr double kNoiseRequestsPerSec = 50;
     return std::min(traffic_while_paused_.round_trip_us() / traffic_while_copying_.round_trip_us(),
                     (traffic_while_copying_.requests_per_second() + kNoiseRequestsPerSec) /

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/move_plans.hpp - the system group's leader decides which keys move to which shard.
 //
-//   seshat reshard, seshat move ──> MovePlan ──> Move ──> kMoved or kCancelled ──> the next Move ...
+//   seshat reshard, seshat move ──> MovePlan ──> Move ──> kMoved or kCancelled ──> next Move ...
 //
-// The plan and the current move are part of the map, so a new leader continues them. One move runs
-// at a time. A move that fails is cancelled, and repeated with a new number and half of its keys.
+// The plan and the current move are part of the shard map, so a new leader can continue them. One
+// move runs at a time. A failed move is cancelled, and retried as a new move with half the keys.
 //
 // Threads: any; these are pure functions.
 #ifndef SESHAT_CLUSTER_MOVE_PLANS_HPP
@@ -44,8 +44,7 @@ inline void set_shard_keys(ShardMap& map, GroupId id, const KeySet& keys, std::u
     map.shards.insert(map.shards.begin(), {id});
   const auto shard = std::ranges::find(map.shards, id, &GroupInfo::id);
   shard->changed_in = epoch;
-  // Put the shard back in use if it was abandoned. A recovery may assign keys to an abandoned shard
-  // when no other shard has their data.
+  // A recovery may assign keys to an abandoned shard, if no other shard has their data. The shard is then in use again.
   shard->is_abandoned = false;
 
   shard->slots = keys.slots;
@@ -304,9 +303,7 @@ inline void advance_plan(ShardMap& map, const LeaderView& view) {
     const bool is_reported = view.report.move == move.number;
     const State state = is_reported ? view.report.state : State::kCopying;
     const bool is_wanted = !map.plan->is_cancelled && !detail::is_shard_abandoned(map, move.to);
-    // Check that the node chosen to send the keys is reachable, and has reported on this move or
-    // still leads the source shard. If its disk stalls, the node stops leading and may never learn
-    // that it was chosen.
+    // If the sender's disk stalls, the sender stops leading and may never learn of this move. So being reachable is not enough: the sender must have reported on this move, or still lead the source shard.
     const bool has_sender =
         view.can_reach(move.sender) && (is_reported || view.leader_of(move.from) == move.sender);
     if (state != State::kCopying || !is_wanted || !has_sender)

@@ -1,22 +1,27 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/placement.hpp - where the replicas of placed shards are, and how they move.
 //
-//   1. The leader of the system group records where they should be    desired_shard_map()
-//   2. The leader of a shard adds a new node as a learner             reconcile_members()
-//   3. When that has caught up, one joint change replaces the old     reconcile_members()
-//      voter. A leader that is replaced hands over first.
-//   4. The leader reports the committed members to all nodes          add_shard_state_to(), on_peer_status()
-//   5. The old node sees that it was removed, and deletes its keys    is_removed()
+// A placed shard has replicas on selected nodes only. A replica moves in five steps:
 //
-// Every node has a Replica object for every shard. Where the node is no member, the object is empty
-// and gets no messages. The reports of step 4 tell such a node where to send requests.
+//   1. The system group's leader records the new location        desired_shard_map()
+//   2. The shard's leader adds the new node as a learner         reconcile_members()
+//   3. Once caught up, the learner replaces the old voter in     reconcile_members()
+//      one joint change. If the old voter is the leader, it
+//      transfers leadership first.
+//   4. The leader reports the committed members to all nodes     add_shard_state_to()
+//   5. The old node learns of its removal, and deletes its keys  is_self_removed_from()
 //
-// If the majority of a shard is lost for good, an operator lets its last replica recover_shard(). The map
-// first fences the lost nodes, and names one survivor. Only then does that node continue alone.
+// Every node has a Replica object for every shard. On a node that is not a member, the object is
+// empty and gets no messages. The reports of step 4 tell such a node where to send requests.
 //
-// Guarantees: A node counts as removed from a shard only if a leader has committed that, at or after
-//             the end of this node's log. So it has no entry that the shard still needs.
-//             A node leaves the cluster only when no shard has it, or can still add it.
+// If a shard loses its majority for good, an operator can recover it from its last replica
+// (recover_shard()). The shard map first bans the lost nodes, and names one survivor. Only then
+// does the survivor continue as the only voter.
+//
+// Guarantees: A node counts as removed from a shard only if a leader has committed the removal, and
+//             has committed at least as far as the node's log reaches. So the node has no entry
+//             that the shard still needs.
+//             A node leaves the cluster only when it is in no shard, and no shard can still add it.
 // Threads:    the loop.
 // Needs:      cluster/membership.hpp, cluster/replica.hpp. No I/O.
 #ifndef SESHAT_CLUSTER_PLACEMENT_HPP
@@ -56,8 +61,7 @@ class Placement {
     const Membership& membership;
     const RoutingTable& routing;
     const Clock& clock;
-    std::function<bool(NodeId)>
-        can_reach;  // whether a node is reachable; true for this node itself
+    std::function<bool(NodeId)> can_reach;  // also true for this node itself
     PreferredLeaders::StatusOf status_of;
     std::uint32_t replication_factor = 0;  // used only when a cluster is founded
     // How long a node may be unreachable before its replicas move to other nodes; 0: forever.
@@ -112,9 +116,7 @@ class Placement {
   // Starts the next membership change that the shard needs to match the shard map. Call it only
   // while this node's shard map is up to date.
   void reconcile_members(Replica& replica);
-  // Transfers leadership to the group's preferred leader; see PreferredLeaders. If this node is cut
-  // off from some peers, it picks a fully connected voter instead, if there is one, because the
-  // leaders of all groups must reach each other.
+  // Transfers leadership to the group's preferred leader; see PreferredLeaders. The leaders of all groups must reach each other. So if this node is cut off from some peers, it picks a fully connected voter instead, if there is one.
   void apply_leader_preference(Replica& replica, bool is_unused) {
     if (!shard_map_) return;
     const GroupInfo* info = is_placed(replica.group()) ? shard_map_entry(replica.group()) : nullptr;
@@ -243,9 +245,8 @@ class Placement {
     NodeId last_leader;
     Term term;
     bool last_leader_still_leads = false;
-    raft::Configuration members;  // the committed configuration
-    raft::Position
-        members_position;  // the leader's term and commit index when it reported `members`
+    raft::Configuration members;      // the committed configuration
+    raft::Position members_position;  // the term and commit index reported with `members`
     // How far the node that leads this shard has applied the system group's log. It is 0 during a
     // membership change.
     Index leader_system_index;
@@ -335,8 +336,7 @@ class Placement {
   MoveReport last_ended_move_;
   std::uint64_t finished_move_number_ = 0;
   std::map<NodeId, std::uint64_t> last_reachable_at_ms_;
-  std::vector<std::uint64_t>
-      last_reported_state_;  // the state that take_status_changed() saw in its last call
+  std::vector<std::uint64_t> last_reported_state_;  // as of the last take_status_changed()
 };
 
 // =================================================================================================
@@ -423,8 +423,7 @@ inline void Placement::update_placement(ShardMap& map, const Overrides& override
   choose_recovery_nodes(map, hosts);
 }
 
-// Chooses the replicas and preferred leader of each shard that has replicas on selected nodes only
-// (GroupInfo::is_placed). Rebalancing ignores shards without keys, moves one replica at a time, and
+// Chooses the replicas and the preferred leader of each placed shard. Rebalancing ignores shards without keys, moves one replica at a time, and
 // needs a stable cluster.
 inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) const {
   const std::set<GroupId> owners = key_owning_groups(map);
@@ -571,7 +570,7 @@ inline bool Placement::recover_shard(GroupId id) {
 
 // ---- The leader of a shard ----------------------------------------------------------------------
 
-// Adds the shard's new nodes as learners, and changes the voters once those have caught up. A
+// Adds the shard's new nodes as learners, and changes the voters once the learners have caught up. A
 // leader that is to be removed transfers leadership first, so that it loses no writes in flight.
 inline void Placement::reconcile_members(Replica& replica) {
   ShardState& shard = *shards_by_id_.at(replica.group().value);
@@ -602,7 +601,7 @@ inline void Placement::reconcile_members(Replica& replica) {
 }
 
 // Chooses a leader by node.leader_priority. If several nodes tie for the highest priority, the
-// shards are distributed among them, but groups that are on every node all choose the first node.
+// shards are distributed among them. The groups that are on every node all choose the first of the tied nodes.
 inline NodeId Placement::leader_by_priority(const Replica& replica, NodeId preferred) const {
   std::vector<NodeId> nodes =
       replica.is_placed() ? shard_map_entry(replica.group())->replicas : cluster_voters();
@@ -755,8 +754,7 @@ inline std::vector<GroupId> Placement::refresh_shard_states() {
     const bool is_member = raft.is_leader() || raft.configuration().has(self_id());
     const bool has_replica = is_member && !shard.is_removed && !raft.is_empty();
     Leadership remote_leadership = has_replica ? Leadership{} : reported_leadership(shard);
-    // Report a lost quorum only after an election timeout, as a replica does. Peer connections may
-    // still be opening, and clients do not retry after a NOQUORUM error.
+    // Peer connections may still be opening, and clients do not retry after a NOQUORUM error. So report a lost quorum only after an election timeout, as a replica does.
     if (!remote_leadership.lacks_quorum) shard.had_quorum_at_ms = now_ms;
     remote_leadership.lacks_quorum =
         now_ms - shard.had_quorum_at_ms > raft.config().election_timeout_max_ms;

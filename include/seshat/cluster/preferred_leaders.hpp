@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/preferred_leaders.hpp - spreads the leaders of many shards over the nodes.
 //
-//   replicas move ──> balance_leaders() ──> the map of shards names a preferred leader for each
-//   another node leads a shard ──> PreferredLeaders::tick() ──> it hands over
+//   replicas move ──> balance_leaders() ──> the shard map names each shard's preferred leader
+//   a non-preferred node leads ──> PreferredLeaders::tick() ──> it transfers leadership
 //
-// Only the number of shards counts, not their load: a leader that follows the load moves back and
-// forth. An operator can change a preference (`seshat transfer-leader ID --shard N`). It stays until
-// a replica moves.
+// Balancing counts shards and ignores their load, because leaders that follow the load would move
+// back and forth. An operator can choose a preferred leader with `seshat transfer-leader ID
+// --shard N`. That choice lasts until a replica moves.
 //
 // Threads: the loop.
 // Needs:   cluster/replica.hpp, format/records.hpp.
@@ -105,7 +105,6 @@ class LeaderPriorities {
     has_unequal_priorities_ = std::ranges::any_of(
         nodes_, [&](const auto& other) { return other.second.priority != priority_of(node); });
   }
-  // Returns whether the nodes have different leader priorities.
   [[nodiscard]] bool has_unequal_priorities() const { return has_unequal_priorities_; }
   // Returns the leader priority of `node`, or the default if it has reported none.
   [[nodiscard]] std::uint32_t priority_of(NodeId node) const {
@@ -198,9 +197,8 @@ class PreferredLeaders {
     std::uint64_t preferred_in = 0;
     std::uint64_t healthy_since_ms = 0;
     std::uint64_t next_check_ms = 0;
-    bool has_preference_changed =
-        false;                  // `preferred_node` has changed since the last transfer attempt
-    bool is_requested = false;  // an operator has requested the transfer
+    bool has_preference_changed = false;  // since the last transfer attempt
+    bool is_requested = false;            // an operator has requested the transfer
     // The index that the preferred node must have applied to count as caught up. It is an earlier
     // commit index, and is replaced by `next_required_index` every kMaxLagMs.
     std::optional<Index> required_index = {};

@@ -1,23 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/publishing.hpp - carries published messages to the subscribers of other nodes.
 //
-//   PUBLISH on node 1 ──> publish() ── Published ──> receive() on node 2
-//                                                    deliver() ──> LocalSubscribers
+//   node 1                              node 2
+//   publish() ────── Published ───────> receive(), deliver_received_messages() ─> LocalSubscribers
 //
-//   query_peers() ── kCountRequest ──> LocalSubscribers::answer_count_query() ── kCountReply ──> done(answers)
+//   query_peers() ── kCountRequest ───> LocalSubscribers::answer_count_query()
+//   done(answers) <─ kCountReply ───────┘
 //
-//   node 2 has no subscribers, but
-//   many messages arrive:                  kPause   ──> node 1 sends it no more messages
-//   then one of its clients wants to
-//   subscribe: try_resume_all_peers()? no  kResume  ──> node 1 sends messages again
-//   try_resume_all_peers()? yes: it may    <── kResumed
+//   stops sending <─ kPause ─────────── has no subscribers, but many messages arrive
+//   sends again <─── kResume ────────── a client subscribes; try_resume_all_peers() is false
+//       └─────────── kResumed ────────> try_resume_all_peers() is true; the subscription begins
 //
-// Guarantees: A node receives the messages of another one in order, each at most once. When
-// try_resume_all_peers() was true, it receives all that are published from then on, except those that are
-// lost: because a connection breaks, because this node is too slow, or because another node did
-// not answer within kResumeTimeoutMs. Nothing is logged or repeated. Messages also keep their
-// order with those of scripts (cluster/message_order.hpp).
-// Cost:    a node without subscribers receives at most kMaxUnwantedMessagesPerSec in a second.
+// Guarantees: A node receives each peer's messages in order, and at most once. Once
+// try_resume_all_peers() has returned true, the node receives all later messages, unless they are
+// lost. Messages are lost if a connection breaks, if this node is too slow, or if a peer does not
+// resume within kResumeTimeoutMs. Messages are never stored or resent. They also stay in order
+// with the messages that scripts publish (cluster/message_order.hpp).
+// Cost:    above kMaxUnwantedMessagesPerSec, a node without subscribers asks its peers to pause.
 // Bounds:  those of the queues in peer/link.hpp.
 // Threads: the loop.
 // Needs:   base/clock.hpp, cluster/message_order.hpp, format/records.hpp. The owner sends the
@@ -49,7 +48,7 @@ class LocalSubscribers {
   // Delivers a message from another node, or a keyspace notification, to the subscribers.
   virtual void deliver(bool is_sharded, std::string_view channel, std::string_view text) = 0;
   [[nodiscard]] virtual bool has_subscribers() const = 0;
-  // Answers a peer's Publishing::query_peers() with this node's subscriber counts.
+  // Answers a peer's PubSubRelay::query_peers() with this node's subscriber counts.
   [[nodiscard]] virtual std::string answer_count_query(std::string_view /*request*/) const {
     return {};
   }
@@ -69,17 +68,15 @@ class PubSubRelay {
   // How long a node keeps receiving messages after its last subscriber has left. The next
   // subscriber often comes soon.
   static constexpr std::uint64_t kKeepReceivingMs = 10'000;
-  // The message rate above which a node without subscribers asks its peers to stop sending. Pausing
-  // has a cost: programs often publish right after sending SUBSCRIBE to another node, without
-  // waiting for the reply, and the subscriber would miss that message.
+  // The message rate above which a node without subscribers asks its peers to stop sending. Below this rate, pausing is not worth its risk. Programs often send SUBSCRIBE to one node and at once publish on another. If the publishing node were paused, the subscriber would miss that message.
   static constexpr std::uint64_t kMaxUnwantedMessagesPerSec = 1'000;
   static constexpr std::uint64_t kQueryTimeoutMs = 1'000;
-  // The maximum number of messages that wait for deliver(). A longer queue is delivered at once.
+  // The maximum number of messages that wait for deliver_received_messages(). A longer queue is delivered at once.
   static constexpr std::size_t kMaxQueuedMessages = 4096;
 
   using Answers = std::vector<std::string>;
 
-  // The services that Publishing needs from the node that owns it.
+  // The services that PubSubRelay needs from the node that owns it.
   class Host {
    public:
     // Queues a message for node `to`. The message may be lost.
@@ -119,7 +116,7 @@ class PubSubRelay {
                GroupId shard = {});
 
   // Returns the id of the last Pub/Sub message that this node has published, or an empty id if
-  // there is no recent one. The messages of a newly proposed script must be delivered after it.
+  // there is no recent one. The messages of a newly proposed script must be delivered after that message.
   [[nodiscard]] MessageId last_sent_message_id() const { return id_if_recent(last_sent_message_); }
   // Records that the script in log entry `entry` has published messages, which later messages must
   // not overtake. Call it when a client of this node gets the script's reply.
@@ -146,7 +143,7 @@ class PubSubRelay {
     return !is_awaiting_resume_;
   }
 
-  // Delivers the messages of other nodes to the subscribers. Execute pending client requests first.
+  // Delivers the messages of other nodes to the subscribers. The caller must execute pending client requests first.
   // Otherwise a client that sends SUBSCRIBE here and then publishes on another node could miss its
   // own message.
   void deliver_received_messages() {
@@ -154,7 +151,6 @@ class PubSubRelay {
       handle_message(from, message);
     message_order_.deliver_ready_messages();
   }
-  // Returns whether messages wait for deliver().
   [[nodiscard]] bool has_undelivered_messages() const {
     return !received_messages_.empty() || message_order_.may_have_ready_messages();
   }
@@ -241,7 +237,7 @@ class PubSubRelay {
     request->second.answers.push_back(std::move(answer));
     complete_queries(number);
   }
-  // Completes the requests that have all their answers or have timed out. Skips requests numbered
+  // Completes the queries that have all their answers or have timed out. Skips queries numbered
   // below `number`. The `done` callbacks may call query_peers().
   void complete_queries(std::uint64_t number = 0) {
     for (auto each = pending_queries_.lower_bound(number); each != pending_queries_.end();) {
@@ -265,7 +261,7 @@ class PubSubRelay {
   // The last Pub/Sub message that a script has published in each shard.
   std::map<GroupId, SentMessage> last_script_messages_;
   GroupId group_of_last_script_ = kFirstDataGroup;
-  std::vector<std::pair<NodeId, Published>> received_messages_;  // messages that wait for deliver()
+  std::vector<std::pair<NodeId, Published>> received_messages_;  // not yet delivered
   std::set<NodeId> uninterested_peers_;  // peers that want no messages from this node
   // The peers that this node has asked to stop sending Pub/Sub messages.
   std::map<NodeId, PausedPeer> paused_peers_;
@@ -302,7 +298,7 @@ inline bool PubSubRelay::publish(bool is_sharded, std::string_view channel, std:
   return true;
 }
 
-// ---- Requests ----------------------------------------------------------------------------------
+// ---- Queries ------------------------------------------------------------------------------------
 
 inline void PubSubRelay::query_peers(const std::string& request,
                                      std::function<void(const Answers&)> done) {
@@ -357,7 +353,7 @@ inline void PubSubRelay::handle_message(NodeId from, Published& message) {
     subscribers_->deliver(is_sharded, channel, text);
 }
 
-// ---- Who wants messages -------------------------------------------------------------------------
+// ---- Pausing and resuming -----------------------------------------------------------------------
 
 inline bool PubSubRelay::try_resume_all_peers() {
   had_subscribers_at_ms_ = clock_.now_ms();
@@ -385,7 +381,7 @@ inline void PubSubRelay::tick() {
 // Resets the state for a disconnected peer. The peer stays in `paused_peers_`, because it may not have
 // noticed the disconnection and may still withhold its messages.
 inline void PubSubRelay::on_peer_down(NodeId peer) {
-  deliver_received_messages();  // handle the messages of the ended stream before resetting the peer's state
+  deliver_received_messages();  // the peer's last messages still need its state
   message_order_.flush_and_forget_node(peer);
   uninterested_peers_.erase(peer);
   for (auto& [number, request] : pending_queries_) request.awaited_peers.erase(peer);

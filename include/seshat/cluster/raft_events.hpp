@@ -6,9 +6,9 @@
 //   the server
 //
 // A listener sees every step of an entry: proposed, sent, written, on disk, committed, applied. It
-// also sees what a traced request waits for. It sees the state of the core after each of the core's
-// steps, as cluster/event_writer.hpp needs it. It has no influence on Raft. Events have no time: a
-// listener that needs it reads a clock itself.
+// also sees what a traced request waits for, and the Raft core's state after each step (for
+// cluster/event_writer.hpp). A listener has no influence on Raft. Events carry no timestamps, so a
+// listener that needs the time reads a clock itself.
 //
 // Cost:    while `is_listening` is false, one branch for each step, and one call for each message
 //          that arrives.
@@ -49,7 +49,7 @@ struct RaftEvent {
 struct TraceHandle {
   std::uint64_t id = 0;      // 0: this request is not traced
   std::uint32_t min_us = 1;  // keep the trace only if the request takes at least this long
-  bool is_requested_by_client = false;  // the client asked for the trace
+  bool is_requested_by_client = false;
 
   explicit operator bool() const { return id != 0; }
 };

@@ -2,20 +2,21 @@
 // seshat/cluster/replica.hpp - one Raft group on one node: the Raft core, and the client requests
 // that wait for it.
 //
-//   propose, read ──> Replica ──> Waiter::on_done / readable / failed
+//   propose, read ──> Replica ──> Waiter::on_done / on_readable / on_failed
 //                        │
 //                   raft::Raft
 //                        │ process_ready()
 //   LogStore   Transport   Applier   SnapshotSender   Clock     <- see cluster/replica_io.hpp
 //
-// Inputs only change state. process_ready() then hands all their results to the disk, the network and the
-// state machine, so that one iteration of the owner's loop makes one write and one message to each
-// peer. New proposals can be held back for a few iterations, so that more of them share a write.
+// Inputs only change state in memory. process_ready() then passes all their results to the disk,
+// the network and the state machine. So one iteration of the owner's loop makes one disk write, and
+// sends one message to each peer. New proposals can be held back for a few iterations, so that more
+// of them share a write.
 //
 // Guarantees: every Waiter is called exactly once. A Refusal that says "nothing was appended" is
-//             only used where that is true. Once a proposal is in the log, only done, kTimeout or
-//             kUnknown can follow (docs/consistency.md, "Errors").
-// Threads:    none inside; one owner makes every call, and interfaces answer through that owner.
+//             only used where that is true. A proposal that is in the log can only end with
+//             on_done(), kTimeout or kUnknown (docs/consistency.md, "Errors").
+// Threads:    none inside; one owner makes every call, including those that report finished I/O.
 // Needs:      raft.hpp, format/records.hpp (GroupId). The daemon (node.hpp) and the simulator both
 //             drive it.
 #ifndef SESHAT_CLUSTER_REPLICA_HPP
@@ -74,9 +75,9 @@ class Replica {
     const auto index = raft_.lease_read(dependencies_.clock.now_ms());
     return index && raft_.last_applied() >= std::max(*index, clamp_to_log(after));
   }
-  // Calls waiter.can_read_now() as soon as can_read_now(after) is true.
+  // Calls waiter.on_readable() as soon as can_read_now(after) is true.
   void read(Index after, Waiter& waiter);
-  // Calls waiter.can_read_now() as soon as this replica has applied all entries up to `index`. A
+  // Calls waiter.on_readable() as soon as this replica has applied all entries up to `index`. A
   // follower uses it to serve a read, with an index that it got from the leader.
   void read_when_applied(Index index, Waiter& waiter);
 
@@ -106,7 +107,7 @@ class Replica {
     if (transfer_planner_.request) return transfer_planner_.request(to);
     raft_.transfer_leadership(dependencies_.clock.now_ms(), to, true);
   }
-  // Callbacks that let the code that owns this Replica prepare for a leadership transfer.
+  // Callbacks with which the Replica's owner prepares for a leadership transfer.
   // request_leadership_transfer() calls `request`, and the owner calls transfer_leadership() when it is ready.
   struct TransferPlanner {
     // Requests a transfer to the given node. With node id 0, the owner chooses the new leader.
@@ -153,7 +154,7 @@ class Replica {
         .status;
   }
 
-  // Bootstraps the group with this node as its only voter; see raft::Raft::bootstrap_as_sole_voter.
+  // Bootstraps the group with this node as its only voter; see raft::Raft::found_alone.
   void bootstrap_as_sole_voter() { raft_.found_alone(); }
   void bootstrap(std::vector<NodeId> voters) { raft_.bootstrap(std::move(voters)); }
   // Makes this node the only voter of a group that has lost its majority for good.
@@ -174,7 +175,7 @@ class Replica {
   // Begins to install a snapshot. If it returns true, the owner must replace this group's log and
   // state with the snapshot and then call on_snapshot_installed().
   [[nodiscard]] bool begin_snapshot_install(const raft::Snapshot& snapshot);
-  // Begins to delete this replica after its removal from the group; see raft::Raft::begin_replica_deletion.
+  // Begins to delete this replica after its removal from the group; see raft::Raft::begin_drop.
   [[nodiscard]] std::optional<raft::Snapshot> begin_replica_deletion() {
     return has_disk_failed_ ? std::nullopt : raft_.begin_drop(dependencies_.clock.now_ms());
   }
@@ -356,8 +357,7 @@ class Replica {
 
   std::deque<Proposal> proposals_;              // proposals not yet applied, in index order
   std::map<std::uint64_t, PendingRead> reads_;  // waiting reads, by id
-  std::set<std::pair<Index, std::uint64_t>>
-      confirmed_reads_;  // (index that must be applied, read id) of each confirmed read
+  std::set<std::pair<Index, std::uint64_t>> confirmed_reads_;  // (awaited index, read id)
   std::uint64_t next_read_id_ = 1;
   bool has_disk_failed_ = false;
   std::uint64_t failed_proposal_count_ = 0;

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/replica_choice.hpp - which nodes should have a replica of which shard.
 //
-//   restore_replication_factor()   what must change: nodes that leave lose their replicas, and each shard
-//                         gets as many as it should have
-//   rebalance_one_replica()    what should change: no two replicas of a shard in one zone, and about
-//                         the same number on each node
+//   restore_replication_factor()  required changes: leaving nodes lose their replicas, and each
+//                                 shard gets its full number of replicas
+//   rebalance_one_replica()       improvements: no two replicas of a shard in one zone, and about
+//                                 the same number of replicas on each node
 //
-// Only the number of replicas counts, not their size or load. A replica moves only to a node that
-// has at least two fewer, or to a better zone. So it never moves back and forth. It moves to a
-// full disk only if there is no other.
+// Balancing counts replicas, and ignores their size and load. A replica moves only to a node with
+// at least two fewer replicas, or to a zone with fewer replicas of its shard. So it never moves
+// back and forth. A node with a full disk gets a replica only if no other node can take it.
 //
 // Threads: any. Needs: format/records.hpp.
 #ifndef SESHAT_CLUSTER_REPLICA_CHOICE_HPP
@@ -28,7 +28,7 @@ namespace seshat {
 struct ReplicaHost {
   std::string zone = {};  // the failure domain, such as a rack; empty: a zone of its own
   bool is_reachable = true;
-  bool has_disk_space = true;  // the node has enough free disk space
+  bool has_disk_space = true;
 };
 using ReplicaHosts = std::map<NodeId, ReplicaHost>;
 

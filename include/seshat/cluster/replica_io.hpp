@@ -28,7 +28,7 @@ class LogStore {
   // Starts to write `write` to disk. Replica::on_synced(write.id) is called once it is durable. The
   // writes of one group complete in order.
   virtual void append(GroupId group, raft::Write write) = 0;
-  // Starts to read log entries from disk. The entries are passed to Replica::on_fetched().
+  // Starts to read log entries from disk. The entries are passed to Replica::on_entries_fetched().
   virtual void fetch(GroupId group, raft::Fetch fetch) = 0;
 };
 
@@ -36,11 +36,11 @@ class LogStore {
 class Transport {
  public:
   virtual ~Transport() = default;
-  // Queues `message` for sending, without blocking. The message may be lost, because Raft retries.
+  // Queues `message` for sending, without blocking. The message may be dropped; Raft retries.
   virtual void send(GroupId group, raft::Message message) = 0;
 };
 
-// The interface through which a Replica has a snapshot sent to a follower.
+// The interface through which a Replica sends snapshots to followers.
 class SnapshotSender {
  public:
   virtual ~SnapshotSender() = default;
@@ -84,8 +84,7 @@ struct Outcome {
   // The timestamp up to which a shard treats multi-shard transactions as aborted. The coordinator
   // must retry its commit with a later timestamp. The outcome's `kind` is kRetry.
   enum class AbortedUntilStamp : std::uint64_t {};
-  // What has happened to a shard's rows of keys that it does not own after a key move: they are
-  // deleted, being deleted, or kept. The outcome's `kind` is kReply.
+  // After a key move, a shard may still store rows for keys that it does not own. This says whether those rows are deleted, being deleted, or kept. The outcome's `kind` is kReply.
   enum class UnownedRowsState : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
   // Extra information about an outcome. It holds the entry's own log index (Index) if the operation
   // must be retried, or if a script has published a Pub/Sub message.
@@ -169,7 +168,7 @@ class Applier {
 // Why a request was not served. Nodes send each other these numbers (cluster/forwarding.hpp): never
 // change them.
 enum class Refusal : std::uint8_t {
-  kNotLeader = 1,        // nothing was appended: another node leads, or an election is under way
+  kNotLeader = 1,        // nothing was appended: another node leads, or an election is running
   kNoQuorum = 2,         // nothing was appended: a majority of the group is out of reach
   kLogFull = 3,          // nothing was appended: the log in memory is full
   kStorage = 4,          // nothing was appended: the disk has failed, and this node is stopping
@@ -186,8 +185,7 @@ enum class Refusal : std::uint8_t {
 }
 
 // Receives the result of one request. Exactly one of on_done(), on_readable() and on_failed() is called,
-// once, perhaps before propose() or read() returns. The Waiter must live until that callback, which
-// may start new proposals and reads.
+// once, perhaps before propose() or read() returns. The Waiter must live until that call. The callback may start new proposals and reads.
 class Waiter {
  public:
   // Called when the proposal has been committed and applied.
@@ -219,7 +217,7 @@ struct Leadership {
   friend bool operator==(const Leadership&, const Leadership&) = default;
 };
 
-// An observer that Replica::pump() notifies when the leader or the term has changed.
+// An observer that Replica::process_ready() notifies when the leader or the term has changed.
 class LeadershipObserver {
  public:
   virtual ~LeadershipObserver() = default;

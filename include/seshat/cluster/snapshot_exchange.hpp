@@ -2,26 +2,28 @@
 // seshat/cluster/snapshot_exchange.hpp - log compaction, and snapshots for members that need
 // deleted log entries.
 //
-//   leader    send_snapshot ──> is the newest one recent enough? ──> open ──> stream ──> ended
-//                                └── no: build one for all that wait ──┘
+//   leader    send_snapshot() ──> newest snapshot recent enough? ──> open ──> stream ──> ended
+//                                  └── no: build a new one ──────────^
 //   follower  offered ──> (rows arrive) ──> received ──> Raft, then the disk ──> installed
-// A log is compacted every snapshot_interval_entries, or when all logs together reach
-// snapshot_interval_bytes (a tenth of that while the disk is low).
-// A log that large entries fill within seconds is compacted sooner.
-// An entry can be deleted when it is applied here and no reachable member needs it
-// (Raft::compactable_index). If the log exceeds max_log_size_bytes, entries are deleted that a
-// member still needs, and this member is sent a snapshot. Until it has caught up, the log may grow
-// by the size of the snapshot. Otherwise the member would need the next snapshot as soon as it had
-// installed this one.
 //
-// Guarantees: Each group receives at most one snapshot at a time. When its connection breaks, the
-//             received rows stay, and the next offer of the same snapshot continues after them. A
+// A log is compacted every snapshot_interval_entries, or when all logs together reach
+// snapshot_interval_bytes (a tenth of that while disk space is low). If large entries fill a log
+// within seconds, it is compacted sooner.
+//
+// An entry can be deleted when it is applied here and no reachable member needs it
+// (Raft::compactable_index). If the log exceeds max_log_size_bytes, entries are deleted even if a
+// member still needs them. That member is then sent a snapshot. Until the member has caught up, the
+// log may exceed its limit by the size of the snapshot. Otherwise the member would need another
+// snapshot as soon as it had installed the first.
+//
+// Guarantees: Each group receives at most one snapshot at a time. If the connection breaks, the
+//             received rows are kept, and the next transfer of that snapshot resumes after them. A
 //             snapshot is removed after its last transfer, or if it was not used for a minute. A
-//             snapshot that an administrator requested stays until there is a newer one, the disk
-//             is nearly low, release_unused_snapshots() is called, or the node stops.
-// Limits:     a follower needs a second snapshot if the log grows by more than the size of the
-//             first one during its transfer.
-// Threads:    the loop. Answers of the store and the peers come back through `post`.
+//             snapshot that an administrator requested stays until there is a newer one, disk space
+//             runs short, release_unused_snapshots() is called, or the node stops.
+// Limits:     a follower needs a second snapshot if, during the transfer, the log grows by more
+//             than the size of the first snapshot.
+// Threads:    the loop. Callbacks from the store and the peers return to the loop through `post`.
 // Needs:      cluster/replica.hpp, cluster/membership.hpp, cluster/snapshot_io.hpp.
 #ifndef SESHAT_CLUSTER_SNAPSHOT_EXCHANGE_HPP
 #define SESHAT_CLUSTER_SNAPSHOT_EXCHANGE_HPP
@@ -78,7 +80,7 @@ class SnapshotExchange final : public SnapshotSender {
         dependencies_(std::move(environment)),
         logger_(logger.for_component(LogComponent::kCluster)) {}
 
-  // Sets the transport. A node calls it if it opens its peer port after creating this object.
+  // Sets the transport. Needed only if the node opens its peer port after creating this object.
   void set_transport(SnapshotTransport& peers) { dependencies_.peers = &peers; }
   // Sets the replicas of this node. Call it before any other function.
   void set_replicas(std::map<GroupId, Replica*> replicas) { replicas_ = std::move(replicas); }
@@ -155,9 +157,7 @@ class SnapshotExchange final : public SnapshotSender {
     std::uint64_t idle_since_ms = 0;  // when the connection broke; 0: the transfer is active
     std::function<void(SnapshotReply)> done;
 
-    // Returns whether the transfer is interrupted, so that no connection uses `writer`. The
-    // reference count is checked because the loss of an old connection may be reported after a new
-    // connection has taken over `writer`.
+    // Returns whether the transfer is interrupted, so that no connection uses `writer`. The loss of an old connection may be reported after a new connection has taken over `writer`, so the reference count is checked too.
     [[nodiscard]] bool is_idle() const { return idle_since_ms != 0 && writer.use_count() <= 1; }
   };
 
@@ -176,8 +176,7 @@ class SnapshotExchange final : public SnapshotSender {
     for (const auto& [route, sending] : std::map(outgoing_transfers_)) {
       if (!sending.retry_at_ms || *sending.retry_at_ms > now_ms) continue;
       outgoing_transfers_.erase(route);
-      find_replica(route.first)
-          ->on_snapshot_ended(route.second, {});  // Raft may request a snapshot again
+      find_replica(route.first)->on_snapshot_ended(route.second, {});  // Raft may ask again
     }
   }
   // Discards idle incoming snapshots that are no longer needed or have timed out.
@@ -236,8 +235,7 @@ class SnapshotExchange final : public SnapshotSender {
     }
   }
   // Updates `hold`, and returns whether extra log entries must still be kept for a peer that was
-  // sent a snapshot. They are kept as long as compacting the log to max_log_size_bytes would delete
-  // the peer's last entry, whose term AppendEntries needs.
+  // sent a snapshot. AppendEntries needs the term of the peer's last entry. So the extra entries are kept while compacting to max_log_size_bytes would delete that entry.
   [[nodiscard]] bool renew_log_retention(GroupAndPeer route, LogRetention& hold) const {
     const raft::Raft& raft = find_replica(route.first)->raft();
     const auto peer = peer_status(route);
@@ -367,10 +365,8 @@ class SnapshotExchange final : public SnapshotSender {
   std::map<GroupAndPeer, OutgoingTransfer> outgoing_transfers_;
   // The peers that were sent a snapshot, and for which the later log entries are kept.
   std::map<GroupAndPeer, LogRetention> log_retentions_;
-  std::map<GroupAndPeer, std::uint64_t>
-      transfer_failure_counts_;  // failed transfers since the last success
-  std::map<GroupId, std::set<NodeId>>
-      peers_awaiting_snapshot_;  // peers that wait for a snapshot to be built
+  std::map<GroupAndPeer, std::uint64_t> transfer_failure_counts_;  // since the last success
+  std::map<GroupId, std::set<NodeId>> peers_awaiting_snapshot_;
   std::multiset<GroupId> groups_building_snapshot_;
   std::map<GroupId, Index> pinned_snapshots_;  // snapshots that an administrator requested
   std::map<GroupId, std::uint64_t> snapshot_used_at_ms_;  // when the newest snapshot was last used
@@ -448,8 +444,7 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
 
 // ---- Sending ------------------------------------------------------------------------------------
 
-// Sends the newest snapshot to `peer`. Builds a new one first unless the log still contains the
-// snapshot's last entry, after which replication continues. No snapshot is built for an unreachable
+// Sends the newest snapshot to `peer`. Replication continues after the snapshot's last entry, so a new snapshot is built first if the log no longer has that entry. No snapshot is built for an unreachable
 // member, because it would take disk space until the member returns.
 inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   if (dependencies_.peers == nullptr) return;

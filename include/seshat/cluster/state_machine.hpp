@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/state_machine.hpp - the interface through which the storage applies log entries.
 //
-//   Storage ──> StateMachine <── KeyValueStateMachine, SystemStateMachine (kv/), SqlStateMachine (node/)
+//   Storage ──> StateMachine <──┬── KeyValueStateMachine, SystemStateMachine (kv/)
+//                               └── SqlStateMachine (node/)
 //
 // Threads: one thread at a time applies entries.
 #ifndef SESHAT_CLUSTER_STATE_MACHINE_HPP

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/survivor.hpp - the data of a surviving node, and the plan to recover from it.
 //
-//   the disk ──> Survivor ── plan_recovery() ──> RecoveryPlan ──> the disk
+//   the disk ──> SurvivingNode ── plan_recovery() ──> RecoveryPlan ──> the disk
 //
-// store/recovery.hpp reads and writes the disk, as does the simulator. node/recovery.hpp has the
-// plan.
+// store/recovery.hpp (or the simulator) reads and writes the disk. node/recovery.hpp implements
+// plan_recovery().
 //
 // Threads: none inside.
 #ifndef SESHAT_CLUSTER_SURVIVOR_HPP
@@ -38,7 +38,7 @@ struct SurvivingNode {
 
   NodeIdentity identity;
   std::map<GroupId, Group> groups;  // all groups on the node's disk
-  // The metadata of this node's PostgreSQL files (an encoded sql::Copy); empty if it has no files.
+  // The metadata of this node's PostgreSQL files (an encoded sql::LocalCopyMetadata); empty if it has no files.
   std::string sql_metadata = {};
 };
 
@@ -60,12 +60,10 @@ struct RecoveryLosses {
   KeySet keys;  // slots and databases that no shard has completely
   // The shards that own lost keys and have no replica on this node.
   std::vector<GroupId> missing_shards;
-  // The keys that have moved to another shard, but that this node has only as they were before the
-  // move.
+  // Keys that have moved to another shard. This node has only their values from before the move.
   KeySet outdated_keys;
   // The multi-shard commands that survived only in part.
   std::vector<TornCommand> torn_commands;
-  // What the recovery loses of the SQL database.
   SqlLoss sql = SqlLoss::kNothing;
 
   // Returns whether the loss may include old data, in addition to the most recent writes.
@@ -86,10 +84,10 @@ struct RecoveryPlan {
   NodeIdentity identity;
   // The groups that restart as if from a snapshot, each with its new state.
   std::map<GroupId, RecoveredGroup> recovered_groups;
-  // For each group that is not in `restarts`, a log entry to append. This entry commits all earlier
+  // For each group that is not in `recovered_groups`, a log entry to append. This entry commits all earlier
   // entries of the group.
   std::map<GroupId, raft::Entry> entries_to_append;
-  // The new metadata of the PostgreSQL files (an encoded sql::Copy); empty if it does not change.
+  // The new metadata of the PostgreSQL files (an encoded sql::LocalCopyMetadata); empty if it does not change.
   std::string sql_metadata;
   RecoveryLosses losses;
   std::vector<GroupId> lagging_shards;  // shards that missed the end of a key move between shards

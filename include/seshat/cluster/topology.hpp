@@ -94,14 +94,14 @@ struct Topology {
 };
 
 // Returns the topology to show to Redis Cluster clients. They assume that a node is either a
-// master, or a replica of all slots of one master. Otherwise they miss keys, or count them several
+// master, or a replica of all slots of one master. With any other layout, they miss keys, or count them several
 // times.
 //
 //   any node can serve all slots   one master; all other nodes are its replicas
 //   shards are placed              every node is the master of the shards it leads; no replicas
 //
 // Many clients give up if a slot has no master that they can reach. So another master stands in for
-// the dead leader of a shard, and refuses or redirects its requests.
+// the dead leader of a shard, and refuses or redirects that shard's requests.
 [[nodiscard]] inline Topology redis_cluster_view(Topology topology) {
   if (topology.gateway) topology.shards = {*topology.gateway};
   std::erase_if(topology.shards, [](const ClusterShard& shard) { return shard.slots.empty(); });

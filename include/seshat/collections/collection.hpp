@@ -2,14 +2,14 @@
 // seshat/collections/collection.hpp - Collection: the elements of a hash, list, set, sorted set or
 // stream.
 //
-// A small collection is stored with its key, as one leaf (collections/page.hpp). A collection above
-// 4 KB becomes a tree, and what is stored with its key is a header:
+// A small collection is packed into the value of its Redis key, as one leaf (collections/page.hpp).
+// Above 4 KB, a collection becomes a tree of pages, and the value holds only a TreeHeader:
 //
 //   00 elements...                                                              packed
-//   01 slot database number  next-page free-pages...  root count  [root count]  a tree, or two
-//   02 size bytes...  followed by one of the others                             see metadata()
+//   01 slot database number  next-page free-pages...  root count  [root count]  one or two trees
+//   02 size bytes...  followed by form 00 or 01                                 with metadata()
 //
-// All fields of a header are varints. `free-pages` begins with their number.
+// All fields of a header are varints. The list `free-pages` begins with its length.
 //
 //   type        packed order       tree order                second tree
 //   hash, set   as inserted        hash of the field, field
@@ -64,7 +64,7 @@ struct TreeHeader {
 };
 
 // Values for the first byte of a stored collection. kPackedTag is followed by all elements, and
-// kTreeTag by the Header of a tree. kMetadataTag is followed by metadata (Header::metadata), and then by
+// kTreeTag by a TreeHeader. kMetadataTag is followed by metadata (TreeHeader::metadata), and then by
 // one of the other two forms.
 inline constexpr char kPackedTag = '\x00';
 inline constexpr char kTreeTag = '\x01';
@@ -142,8 +142,7 @@ class Collection {
   // Returns the encoded collection, to be stored as the value of its Redis key. Callers do not
   // store an empty collection, unless it is a stream.
   [[nodiscard]] std::string encoded();
-  // Returns the head: metadata that is stored before the elements or the header. Only streams and
-  // hashes with expiring fields have a head.
+  // Returns the metadata that is stored before the elements or the header. Only streams, and hashes with expiring fields, have metadata.
   [[nodiscard]] std::string_view metadata() const { return header_.metadata; }
   void set_metadata(std::string head) { header_.metadata = std::move(head); }
 
@@ -224,10 +223,9 @@ class Collection {
   // The next four fields are used while the collection is packed into one row.
   Page packed_page_;
   std::size_t packed_bytes_ = 0;
-  std::forward_list<std::string>
-      owned_bytes_;  // owns the keys and values that were added to `packed_page_`
+  std::forward_list<std::string> owned_bytes_;  // keys and values added to `packed_page_`
   std::string_view found_value_;
-  // The remaining fields are used while the collection is a tree of pages. header_.head is also
+  // The remaining fields are used while the collection is a tree of pages. header_.metadata is also
   // used while the collection is packed.
   TreeHeader header_;
   std::optional<PageRows> rows_;
@@ -353,7 +351,7 @@ inline std::string Collection::encoded() {
   return data += elements;
 }
 
-// ---- From one form to the other
+// ---- Packing and unpacking
 
 inline void Collection::unpack_if_large() {
   if (packed_bytes_ <= kMaxPackedBytes || is_damaged_) return;

@@ -3,10 +3,12 @@
 // entries that they have not acknowledged.
 //
 //   ConsumerGroup group(stream, "mailers");       if (!group.exists()) ...
-//   group.record_delivery(ids, group.add_or_touch_consumer("ann", now_ms), now_ms);      group.acknowledge(ids)
+//   group.record_delivery(ids, group.add_or_touch_consumer("ann", now_ms), now_ms);
+//   group.acknowledge(ids[0]);
 //
-// A group is stored in elements of the stream's collection (collections/stream.hpp). G = number of
-// the group, C = number of the consumer, 4 bytes each:
+// A group is stored as elements of the stream's collection (collections/stream.hpp). Below, keys
+// are on the left and values on the right. G is the group's number, and C is the consumer's. In a
+// key, each takes 4 bytes.
 //
 //   01 name             a group: G, last id, entries read + 1 (0: not known)
 //   02 G 01 name        a consumer: C, when it was last seen, when it last got an entry
@@ -14,7 +16,7 @@
 //   02 G 03 id          a pending entry: C, when it was last delivered, how often
 //   02 G 04 C id        the same entry, by consumer
 //
-// No counters are stored: how many entries a consumer has pending follows from their ranks.
+// Pending counts are not stored. They are computed from the ranks at both ends of a key range.
 //
 // Errors:  after the last call, check Stream::failed().
 // Threads: as Stream.
@@ -55,7 +57,6 @@ struct PendingEntry {
   // The id (Consumer::number) of the consumer that owns the entry.
   std::uint32_t consumer = 0;
   std::uint64_t delivered_ms = 0;
-  // How often the entry was delivered.
   std::uint64_t delivery_count = 0;
 
   [[nodiscard]] static PendingEntry decode(std::string_view value) {

@@ -3,12 +3,12 @@
 //
 //   hash.put("a", "1")   hash.set_field_expiry("a", 1700000000000)   hash.field_expiry_ms("a")
 //
-// The expiry times are a sorted set of fields, which is stored as the head of the collection
-// (Collection::encoded()). A hash in which no field expires has no head.
+// The expiry times are kept in a sorted set of fields, scored by time. That set is stored in the
+// hash's metadata (Collection::metadata()). A hash in which no field expires has no metadata.
 //
-//   head   first-ms  last-ms  the sorted set        varints; see FieldExpiryTimes
+//   metadata:  first-ms  last-ms  the sorted set      the times are varints; see FieldExpiryTimes
 //
-// A field that has expired is absent, although it is stored until remove_expired() is called.
+// An expired field is treated as absent, but stays stored until remove_expired() removes it.
 //
 // Errors:  after the last call, check failed(); see collections/page_rows.hpp.
 // Threads: as PageRows.
@@ -49,7 +49,7 @@ struct FieldExpiryTimes {
           head.substr(varint_bytes(times.first_expiry_ms) + varint_bytes(times.last_expiry_ms));
     return times;
   }
-  // Encodes the earliest and latest expiry time and `sorted_set`, for the hash's header.
+  // Encodes the earliest and latest expiry time and `sorted_set`, as the hash's metadata.
   [[nodiscard]] std::string encoded() const {
     std::string head;
     append_varint(head, first_expiry_ms);
@@ -157,9 +157,7 @@ class Hash {
     fields_.put_all(fields);
     return size() - before;
   }
-  // Erases fields and returns how many were erased. Leaves expired fields in place, so that a
-  // result of 0 means that the hash is unchanged. Callers store the hash only if the result is
-  // above 0.
+  // Erases fields and returns how many were erased. Callers store the hash only if the result is above 0. So expired fields, which do not count, are left in place.
   std::uint64_t erase_all(std::span<const std::string_view> fields) {
     if (!expiry_times_) return fields_.erase_all(fields);
     std::vector<std::string_view> live_fields(fields.begin(), fields.end());
@@ -262,9 +260,7 @@ class Hash {
     std::ranges::sort(live_ranks_);
     return true;
   }
-  // Finds the fields that never expire by bisection, and adds their ranks to live_ranks_. [from,
-  // to) is a range of fields_, and [members_from, members_to) is the matching range in the member
-  // tree of expiry_times_, which has the same order. If the first range is longer, one of its
+  // Uses bisection to find the fields that never expire, and adds their ranks to live_ranks_. fields_ and the member tree of expiry_times_ have the same order. [from, to) is a range of fields_, and [members_from, members_to) is the matching range of the member tree. If the first range is longer, one of its
   // fields has no expiry time.
   void collect_persistent_ranks(std::uint64_t from, std::uint64_t to, std::uint64_t members_from,
                                 std::uint64_t members_to) {

@@ -10,8 +10,8 @@
 //
 //   00  06 01  66 6f 6f  31           a leaf with the element "foo", whose value is "1"
 //
-// A separator is not greater than any key below its child, and greater than all keys before it. The
-// first child of a page has none. A list has no keys, and its separators are empty.
+// A child's separator is <= all keys in its subtree, and > all keys of earlier children. The first
+// child of a page has no separator. A list has no keys, so its separators are empty.
 //
 // Threads: none inside. Copy: this file alone; it needs only the standard library.
 #ifndef SESHAT_COLLECTIONS_PAGE_HPP
@@ -35,10 +35,9 @@ inline constexpr std::size_t kSplitAboveBytes = 2048;  // a larger page is split
 inline constexpr std::size_t kMergeBelowBytes = 512;  // a smaller page may be merged with a sibling
 inline constexpr std::size_t kMaxMergedBytes = 1536;  // the largest page that a merge may produce
 inline constexpr std::size_t kMaxInlineBytes = 512;   // a larger element has a row of its own
-inline constexpr std::size_t kInlineKeyPrefixBytes =
-    128;                                              // key bytes that a large element keeps inline
-inline constexpr std::size_t kMaxPackedBytes = 4096;  // a larger collection becomes a tree
-inline constexpr std::size_t kMinTreeBytes = 1024;    // a smaller tree is packed into one row
+inline constexpr std::size_t kInlineKeyPrefixBytes = 128;  // for the key of a large element
+inline constexpr std::size_t kMaxPackedBytes = 4096;       // a larger collection becomes a tree
+inline constexpr std::size_t kMinTreeBytes = 1024;         // a smaller tree is packed into one row
 
 // An entry of a B+ tree page: an element in a leaf, or a child pointer in an inner page. The string
 // views point into the page's bytes or, for new and changed entries, into buffers of the caller.
@@ -59,7 +58,7 @@ struct Entry {
   return {key, value, 0, 1, key.size(), value.size()};
 }
 
-// A decoded B+ tree page. Leaves have level 0.
+// A decoded B+ tree page.
 struct Page {
   // The page's height in the tree; 0 for a leaf.
   std::uint8_t level = 0;
@@ -106,7 +105,6 @@ class ByteReader {
   [[nodiscard]] bool at_end() const { return position_ == end_; }
   [[nodiscard]] const char* position() const { return position_; }
 
-  // Reads the next varint.
   [[nodiscard]] std::uint64_t read_varint() {
     if (position_ == end_ || static_cast<unsigned char>(*position_) >= 0x80)
       return read_multibyte_varint();

@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/collections/page_rows.hpp - PageRows: the rows that belong to one large collection.
 //
-//   40  SS SS  DD DD DD DD  II (8 bytes)   PP (8 bytes)     a page, or the rest of an element
-//   50  SS SS  DD DD DD DD  II (8 bytes)  [PP (8 bytes)]    garbage: see find_garbage_rows()
+//   40  SS SS  DD DD DD DD  II (8 bytes)   PP (8 bytes)     a page, or an element's overflow row
+//   50  SS SS  DD DD DD DD  II (8 bytes)  [PP (8 bytes)]    a garbage marker; see "Garbage" below
 //
 // SS = slot, DD = internal number of the database, II = the collection's number, which is never
 // used again, PP = the page's number. All of them are big-endian.
 //
-// Errors:  the first row that can't be read is remembered. After that, every read fails, and
-//          changes must not be used. So callers may check failed() once, at the end.
-// Threads: reads may run wherever their map allows it; changes, where entries are applied.
+// Errors:  after one read has failed, all later reads fail too, and the caller must discard its
+//          changes. So it is enough to check failed() once, at the end.
+// Threads: read on any thread that may use the map; write only where log entries are applied.
 #ifndef SESHAT_COLLECTIONS_PAGE_ROWS_HPP
 #define SESHAT_COLLECTIONS_PAGE_ROWS_HPP
 
@@ -52,7 +52,7 @@ void append_page_number(std::string& key, std::uint64_t page);
   append_page_number(key, page);
   return key;
 }
-// Marks all pages of a collection as garbage, for find_garbage_rows() to remove.
+// Marks all pages of a collection for later deletion; see find_garbage_rows().
 inline void mark_pages_as_garbage(Batch& batch, const CollectionId& id) {
   // The value "1" has no meaning. An empty value would make the store read the row twice.
   batch.put(row_key_prefix(kGarbagePrefix, id), "1");
@@ -125,12 +125,11 @@ class PageRows {
   }
   // Returns an unused page number. Reuses the number of a freed page if there is one.
   [[nodiscard]] std::uint64_t allocate_page();
-  // Marks a page and its subtree as garbage, for find_garbage_rows() to remove.
+  // Marks a page and its subtree for later deletion; see find_garbage_rows().
   void mark_subtree_as_garbage(std::uint64_t page) {
     // The value "1" has no meaning. An empty value would make the store read the row twice.
     batch_->put(page_key(kGarbagePrefix, id_, page), "1");
   }
-  // Marks all pages of the collection as garbage.
   void mark_all_as_garbage() { mark_pages_as_garbage(*batch_, id_); }
 
  private:
@@ -152,12 +151,12 @@ class PageRows {
 
 // ---- Garbage ------------------------------------------------------------------------------------
 //
-//   50 collection         a whole collection was deleted, or replaced: all its rows can go
-//   50 collection page    a part of it was cut off: what can be reached from that page can go
+//   50 collection         the collection was deleted or replaced: all its rows are garbage
+//   50 collection page    a subtree was erased: that page and all rows below it are garbage
 //
-// Deleting a large collection takes constant time: a log entry only writes such a row. Each node
-// then removes the pages by itself, outside the log, once the row is in RocksDB. Nothing reads
-// these pages any more, so replicas may differ in them for a while.
+// Deleting a large collection takes constant time, because the log entry only writes one of these
+// markers. Once the marker is in RocksDB, each node removes the pages by itself, outside the log.
+// Replicas do so at different times. That is harmless, because no command reads these pages.
 
 // The rows of deleted collection pages that one call of find_garbage_rows() has found.
 struct GarbageRows {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/collections/sorted_set.hpp - SortedSet: members with scores, in the order of their scores.
 //
-//   set.put("ann", 3)   set.score("ann") ──> 3   set.rank("ann") ──> 0   set.visit(0, 10, ...)
+//   set.put("ann", 3, {})   set.score("ann") ──> 3   set.rank_and_score("ann") ──> {0, 3}
 //
 // Scores are doubles without NaN; -0 becomes 0. Members with equal scores are ordered byte by byte.
 //

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/collections/stream.hpp - Stream: entries in the order of their ids.
 //
-//   stream.append({1700000000000, 0}, fields)   stream.visit(stream.range_between(first, last), ...)
+//   stream.append({1700000000000, 0}, fields);
+//   stream.visit(stream.range_between(first, last), ...);
 //
 // Entries and consumer groups share one collection. The first byte of a key says what an element
 // is; numbers in keys are big-endian, and numbers in values are varints:
@@ -10,10 +11,9 @@
 //   03 time(8) sequence(8)   an entry: the number of its fields and values, then the size and the
 //                            bytes of each
 //
-// Entries come last, so that an append only touches the end of the tree, and leaves full pages
-// behind. What every command needs is stored in the row of the key (Collection::metadata()): the last
-// id, the highest id that was deleted, how many entries were ever added, how many there are, and
-// the next number for a group or a consumer.
+// Entries sort last, so an append touches only the end of the tree, and earlier pages stay full.
+// The values that every command needs, such as the length and the last id, are stored in the row of
+// the Redis key (Stream::Metadata).
 //
 // Errors:  after the last call, check failed(); see collections/page_rows.hpp.
 // Threads: as PageRows.
@@ -48,7 +48,7 @@ struct StreamId {
 inline constexpr StreamId kMaxStreamId{std::numeric_limits<std::uint64_t>::max(),
                                        std::numeric_limits<std::uint64_t>::max()};
 
-// next() and previous_stream_id() return the id directly after or before `id`, or nullopt if there is none.
+// These two functions return the id directly after or before `id`, or nullopt if there is none.
 [[nodiscard]] inline std::optional<StreamId> next_stream_id(const StreamId& id) {
   if (id == kMaxStreamId) return std::nullopt;
   if (id.sequence == kMaxStreamId.sequence) return StreamId{id.time_ms + 1, 0};
@@ -106,7 +106,6 @@ class Stream {
 
   [[nodiscard]] Collection& collection() { return elements_; }
   [[nodiscard]] bool failed() const { return elements_.failed(); }
-  // Returns the stream's metadata, such as its length and last id.
   [[nodiscard]] Metadata& metadata() { return metadata_; }
   // Returns whether the stream has changed in a way that should wake blocked readers.
   [[nodiscard]] bool should_wake_readers() const { return should_wake_readers_; }
@@ -117,8 +116,7 @@ class Stream {
 
   // ---- Entries
   [[nodiscard]] std::uint64_t length() const { return metadata_.length; }
-  // first_entry_id() returns the id of the first entry, and last_entry_id() returns the id of the last.
-  // Both return 0-0 if the stream is empty.
+  // Both functions return 0-0 if the stream is empty.
   [[nodiscard]] StreamId first_entry_id() { return id_at(0); }
   [[nodiscard]] StreamId last_entry_id() { return id_at(metadata_.length - 1); }
   // Returns the position of the first entry with this id or a higher one. The common cases, reading
@@ -130,7 +128,7 @@ class Stream {
     return rank - std::min(rank, group_element_count());
   }
   [[nodiscard]] bool contains(const StreamId& id) { return elements_.find(entry_key(id)).found; }
-  // Returns an entry's encoded fields (see Fields), or nullopt if there is no such entry. The next
+  // Returns an entry's encoded fields (see StreamEntryFields), or nullopt if there is no such entry. The next
   // operation on this stream invalidates the returned view.
   [[nodiscard]] std::optional<std::string_view> fields_of(const StreamId& id) {
     if (!contains(id)) return std::nullopt;
@@ -181,7 +179,7 @@ class Stream {
     metadata_.length -= count;
   }
 
-  // ---- How far a reader has come
+  // ---- The lag of consumer groups
   // Returns whether XDEL has left a gap at or after `id`. Gaps before the first entry do not count.
   // With a gap, a consumer group's lag can't be computed from its entries-read counter.
   [[nodiscard]] bool has_deletions_from(const StreamId& id) {
@@ -223,7 +221,6 @@ class Stream {
   }
 
  private:
-  // Decodes the stream's metadata, such as its last id and its length, into `metadata_`.
   void decode_metadata();
   [[nodiscard]] StreamId id_at(std::uint64_t position);
   // Returns how many elements of the collection hold consumer group data. These elements sort
@@ -261,7 +258,7 @@ inline std::string StreamEntryFields::encode(std::span<const std::string_view> f
   return value;
 }
 
-// ---- The head -----------------------------------------------------------------------------------
+// ---- Metadata -----------------------------------------------------------------------------------
 
 inline void Stream::decode_metadata() {
   if (elements_.metadata().empty()) return;

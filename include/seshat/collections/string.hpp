@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/collections/string.hpp - String: reads and changes parts of a string, whatever its size.
 //
-// A string is stored with its key. If it has more than 8 KB when a part of it changes, it is split
-// into pages, and its key gets a Header (collections/collection.hpp) whose root.count is the size
-// in bytes:
+// A string is normally stored in the row of its Redis key. When a command changes part of a string
+// larger than 8 KB, the string is split into pages. The key's row then holds a TreeHeader
+// (collections/collection.hpp), with the string's size in root.count:
 //
 //   offset   0           4096        8192        12288
 //            [ page 0    ][ no row   ][ page 2 ]  [ page 3 ]      missing bytes are zeros
@@ -11,7 +11,7 @@
 // So a change costs one page, and a bitmap with few bits set has few rows.
 //
 // Errors:  check read_status() after the last call, and discard all results unless it is kFound.
-// Threads: reads may run wherever their map allows it; changes, where entries are applied.
+// Threads: read on any thread that may use the map; write only where log entries are applied.
 #ifndef SESHAT_COLLECTIONS_STRING_HPP
 #define SESHAT_COLLECTIONS_STRING_HPP
 

@@ -222,8 +222,7 @@ inline Tree::Tree(PageRows& rows, TreeRoot& root) : rows_(rows), root_(root) {
 
 inline Tree::~Tree() {
   constexpr std::size_t kMaxSpareBuffers = 2;  // a sorted set has two trees
-  constexpr std::size_t kMaxSpareBufferBytes =
-      16 * kSplitAboveBytes;  // limit of buffers kept for reuse
+  constexpr std::size_t kMaxSpareBufferBytes = 16 * kSplitAboveBytes;
   std::size_t size_bytes = page_buffer_.capacity();
   for (const PathNode& node : path_) size_bytes += node.bytes.capacity();
   if (rows_.failed() || size_bytes > kMaxSpareBufferBytes ||
@@ -398,8 +397,7 @@ bool Tree::visit_page(std::uint64_t number, std::uint64_t first, std::uint64_t c
   if (is_leaf && !rows_.count_work(count * kVisitCostBytes)) return false;
   const bool forward = direction == Direction::kForward;
   const std::uint64_t end = first + count;
-  std::uint64_t before =
-      forward ? 0 : node.page.element_count();  // elements to the left of `entry`
+  std::uint64_t before = forward ? 0 : node.page.element_count();  // elements left of `entry`
   std::string storage;
   for (std::size_t i = 0; i < entries.size(); ++i) {
     const Entry& entry = entries[forward ? i : entries.size() - 1 - i];
@@ -647,8 +645,7 @@ inline void Tree::remove_empty_page(std::size_t level) {
                             static_cast<std::ptrdiff_t>(parent.entry_index));
 }
 
-// Returns the position at which to split a page. If the page grows at either end of the tree, the
-// old entries stay together, so that pushes to a list leave full pages.
+// Returns the position at which to split a page. That is normally the middle. If an entry was added at either end of the tree, the split is made at that end instead. So a list that grows by pushes has full pages, not half-empty ones.
 inline std::size_t Tree::split_point(std::size_t level, std::size_t changed) const {
   const Page& page = path_[level].page;
   const std::size_t size = page.entries.size();
@@ -718,8 +715,7 @@ inline bool Tree::try_merge_with_sibling(std::size_t level) {
   std::vector<Entry>& siblings = parent.page.entries;
   if (siblings.size() < 2) return false;
   const bool is_last = parent.entry_index + 1 == siblings.size();
-  const std::size_t at =
-      is_last ? parent.entry_index - 1 : parent.entry_index;  // position of the left page
+  const std::size_t at = is_last ? parent.entry_index - 1 : parent.entry_index;  // the left page
   const Entry& other = siblings[is_last ? at : at + 1];
   const std::size_t size = node.page.size_bytes();
   const std::uint64_t room = (kMaxMergedBytes - size) * node.page.element_count();
@@ -742,7 +738,7 @@ inline bool Tree::try_merge_with_sibling(std::size_t level) {
   return true;
 }
 
-// Replaces the root with its child, as long as it has only one.
+// While the root has only one child, makes that child the root.
 inline void Tree::collapse_root() {
   if (root_.page == 0) return;
   PathNode& root = path_.front();
@@ -775,7 +771,7 @@ inline void Tree::erase_range(std::uint64_t first, std::uint64_t count) {
   if (first < root_.count && descend_to_rank(first)) rebalance(0, true);
 }
 
-// Removes a range of elements from the subtree of page `number`, which must not become empty.
+// Removes a range of elements from the subtree of page `number`. The subtree must not become empty.
 inline bool Tree::erase_in_subtree(std::uint64_t number, std::uint64_t first, std::uint64_t count) {
   PathNode node;
   if (!read_page(number, node)) return false;

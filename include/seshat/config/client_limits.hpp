@@ -2,7 +2,7 @@
 // seshat/config/client_limits.hpp - parses the memory limits for clients, in the format of Redis.
 //
 //   maxmemory-clients            256mb | 5% | 0        for all clients together
-//   client-output-buffer-limit   normal 256mb 64mb 60  replies that wait for one client: up to
+//   client-output-buffer-limit   normal 256mb 64mb 60  unsent replies of one client: up to
 //                                                      256 MB, and over 64 MB for up to 60 s
 //                                pubsub 32mb 8mb 60    the same for clients with subscriptions
 //

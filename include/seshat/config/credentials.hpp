@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/credentials.hpp - loads and checks certificates, keys and secrets.
 //
-//   arguments, environment ── load_settings() ──> Settings { line, credentials }
-//                                            └──> line.problems: exit code 2
+//   arguments, environment ── load_settings() ──> Settings { command_line, credentials }
+//                                            └──> command_line.problems: exit code 2
 //
 // Reads the configuration and all files that it names, so that errors are reported before a port is
 // opened. On SIGHUP, a node does the same again (server.hpp).
@@ -36,13 +36,11 @@ namespace seshat {
 
 // The TLS certificates and secrets that a node has loaded.
 struct Credentials {
-  std::shared_ptr<const tls::Context>
-      client_tls_context;  // TLS context for Redis clients; null: no TLS
-  // The TLS context for SQL clients, which does not ask for client certificates; null: no TLS.
+  std::shared_ptr<const tls::Context> client_tls_context;  // for Redis clients; null: no TLS
+  // The TLS context for SQL clients, or null without TLS. It does not ask for client certificates.
   std::shared_ptr<const tls::Context> sql_tls_context;
   // A hash of the TLS files and options for clients. A reload uses it to detect changes.
   std::uint64_t client_tls_hash = 0;
-  // The certificate, key and CA for HTTPS.
   HttpsFiles https_files;
   PeerSecurity peers;
   // The Unix time at which the certificate for TLS between nodes expires; 0: no certificate.

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/file_shares.hpp - divides the limit of open files among the parts of a node.
 //
-// A store that can't open a file ends the node. So each part that accepts connections stays within
-// its share, and clients get what is left:
+// The node exits if its store can't open a file. So each part that accepts connections has a fixed
+// budget, and Redis clients get what is left:
 //
 //   limit of the process    64    256   1,024   12,068 (the default, for 10,000 clients)
 //   program                 20     20      20       20
@@ -11,7 +11,8 @@
 //   closing clients          4     14      62      512
 //   clients                 10     80     505   10,256
 //
-// This is a node with one thread for sockets and no peer port. Peers get an eighth, at most 256.
+// The table is for a node with one I/O thread and no peer port. If there is a peer port, its
+// connections get an eighth of the files, at most 256.
 //
 // Threads: any.
 #ifndef SESHAT_CONFIG_FILE_SHARES_HPP
@@ -33,11 +34,10 @@ struct OpenFileBudget {
 
   // The number of files that the RocksDB store may open.
   std::size_t store = 0;
-  std::size_t peers = 0;  // connections from and to other nodes
-  std::size_t http = 0;   // HTTP connections
-  std::size_t closing_clients =
-      0;                // clients that were refused or have quit, but are still connected
-  std::size_t sql = 0;  // connections from SQL clients and to the PostgreSQL server
+  std::size_t peers = 0;            // connections from and to other nodes
+  std::size_t http = 0;             // HTTP connections
+  std::size_t closing_clients = 0;  // refused or quitting clients that are still connected
+  std::size_t sql = 0;              // connections from SQL clients and to the PostgreSQL server
   // The file descriptors that remain for Redis client connections.
   std::size_t clients = 0;
 

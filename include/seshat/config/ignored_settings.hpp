@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/ignored_settings.hpp - settings of Redis that CONFIG SET accepts without effect.
 //
-//   CONFIG SET hz 100 timeout 60 ──> handle_config_set() remembers hz, and leaves timeout to live_settings.hpp
+//   CONFIG SET hz 100 timeout 60 ──> handle_config_set() ──> hz: stored here, without effect
+//                                                       └──> timeout: goes to live_settings.hpp
 //
-// Deployment scripts set them to tune Redis: how it stores small values, writes its files and feeds
-// its replicas. Seshat does these things in other ways. Values are checked as in Redis 7.4, and
-// CONFIG GET shows them. A setting that promises something to clients, such as maxmemory, does not
-// belong here. docs/operations.md lists them.
+// Deployment scripts use these settings to tune how Redis stores small values, writes its files and
+// replicates. Seshat does these things in other ways. Values are checked as in Redis 7.4, and
+// CONFIG GET shows them. A setting whose effect clients rely on, such as maxmemory, does not belong
+// here. docs/operations.md lists the ignored settings.
 //
 // Threads: one owner.
 #ifndef SESHAT_CONFIG_IGNORED_SETTINGS_HPP

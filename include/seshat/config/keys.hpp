@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/keys.hpp - every setting with its type, default and range.
 //
-//   Config           the values, grouped like the sections of seshat.toml, with their defaults
-//   config::kSettingDefinitions    one row per setting: path, type, range, unit, flag, description; used for the
-//                    TOML file, the environment, the flags, --help and the range checks
+//   Config                       the values and defaults, grouped like the sections of seshat.toml
+//   config::kSettingDefinitions  one row per setting: path, type, range, unit, flag and help text
 //
-// To add a setting, add a field to Config, a row to kSettingDefinitions, and a line to seshat.toml.example.
+// The table drives --help, the range checks, and the parsing of the TOML file, the environment and
+// the flags. To add a setting, add a field to Config, a row to kSettingDefinitions, and a line to
+// seshat.toml.example.
 //
 // Threads: a Config is a plain value, and does not change after the start.
 // See:     config/rules.hpp for rules between settings, config.hpp for reading them.
@@ -54,15 +55,12 @@ struct Config {
   // A preset of default settings (config/profile.hpp).
   enum class Profile : std::uint8_t { kDefault, kApplications };
   enum class ReadMode : std::uint8_t { kLease, kReadIndex };
-  enum class MovedReplyFormat : std::uint8_t { kRedis, kLeaderId };  // format of MOVED replies
-  enum class ReportedServerMode : std::uint8_t {
-    kAuto,
-    kCluster
-  };  // kCluster: never report "standalone"
+  enum class MovedReplyFormat : std::uint8_t { kRedis, kLeaderId };
+  enum class ReportedServerMode : std::uint8_t { kAuto, kCluster };
   enum class FollowerRequestPolicy : std::uint8_t {
     kRedirect,
     kForward,
-    kAuto,  // Redirects cluster-aware clients, and forwards the requests of all other clients
+    kAuto,  // redirects cluster-aware clients, and forwards the requests of all other clients
   };
   enum class FollowerReads : std::uint8_t { kLinearizable, kStale, kOff };
   enum class UnknownOutcomePolicy : std::uint8_t { kError, kDisconnect };
@@ -164,7 +162,7 @@ struct Config {
     std::string http_addr = "127.0.0.1:9090";  // empty: no HTTP endpoint
     std::string advertise_http_addr;           // address for browsers; by default from http_addr
     bool tls = false;                          // serve HTTPS with client.tls_cert_file
-    std::string page_addr;  // another server of the live page; it may read /events
+    std::string page_addr;  // a live page served from this address may read /events
     // Whether the user has set http_addr or advertise_http_addr. This field is not a setting.
     bool has_explicit_addr = false;
 
@@ -274,7 +272,7 @@ inline constexpr bool kHasHttp = false;
 
 namespace config {
 
-// ---- The key table ---------------------------------------------------------------------------
+// ---- Setting definitions ---------------------------------------------------------------------
 
 using Members = std::vector<Config::Member>;
 using DialOverrides = std::map<std::uint64_t, std::string>;
@@ -386,7 +384,7 @@ constexpr SettingType setting_type_of() {
   return std::integral<Field> ? SettingType::kInteger : SettingType::kText;
 }
 
-// Defines a setting that is stored in the field `kField`. `kNames` names the values of an enum.
+// Defines a setting that is stored in the field `kField`. If the field is an enum, `kNames` lists the names of its values.
 template <auto kField, const auto& kNames = kNoChoices,
           class Field =
               std::remove_cvref_t<decltype(section_of(std::declval<Config&>(), kField).*kField)>>
@@ -715,7 +713,7 @@ inline std::string environment_variable_name(const SettingDefinition& key) {
   return name;
 }
 
-// Descriptions of valid values, by SettingType. valid_values_text() generates those for integers and enums.
+// Descriptions of valid values, by SettingType. The entries for kInteger and kChoice are empty, because valid_values_text() generates them.
 inline constexpr std::array<std::string_view, 11> kValidValueTexts = {
     "",
     "true or false",

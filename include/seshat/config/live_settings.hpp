@@ -4,12 +4,12 @@
 //   CONFIG SET timeout 60 requirepass s3cret
 //        ──> rows of kLiveSettings, found by either name ──> both values change, or none
 //
-// A setting has the name that Redis uses, and its own ("client.timeout"). Values are written as in
-// Redis (yes, no). Error texts are those of Redis 7.4.
+// Each setting has two names: the one in Redis ("timeout") and its path ("client.timeout"). Values
+// are written as in Redis (yes, no). Error texts are those of Redis 7.4.
 //
-// On SIGHUP, the configuration is read again. Changes of these settings, certificates and secrets
-// take effect at once; other changes need a restart. A value from CONFIG SET stays
-// until the same setting changes in the file.
+// On SIGHUP, the configuration is read again. Changes to these settings, to certificates and to
+// secrets take effect at once; other changes need a restart. A value from CONFIG SET survives a
+// reload unless the same setting has changed in the file.
 //
 // Threads: any; these are pure functions.
 #ifndef SESHAT_CONFIG_LIVE_SETTINGS_HPP
@@ -70,8 +70,7 @@ inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
 struct ReloadResult {
   Config live;  // the configuration that is in effect after the reload
   std::vector<const config::SettingDefinition*> changed;  // settings whose new values are in `live`
-  std::vector<const config::SettingDefinition*>
-      keys_needing_restart;  // settings whose new values need a restart
+  std::vector<const config::SettingDefinition*> keys_needing_restart;
 };
 
 // Looks up a setting by name or path. Returns null if it is unknown or cannot change at run time.

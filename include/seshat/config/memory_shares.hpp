@@ -2,16 +2,16 @@
 // seshat/config/memory_shares.hpp - how the memory of a node is divided.
 //
 //   storage.memory_mb   the whole process
-//     program           code, threads, connections to other nodes, merging of tables
+//     program           code, threads, connections to other nodes, compactions
 //     row cache         recently used rows
 //     block cache       RocksDB's blocks, with indexes and filters
-//     write buffers     of RocksDB, for all column families
+//     write buffers     RocksDB's memtables, for all column families
 //     write-behind      applied data that is not in RocksDB yet (store/write_buffer.hpp)
 //     Raft log          entries of one group in memory
-//     clients           requests and waiting replies
+//     clients           requests and unsent replies
 //
-// With plenty of memory, every share except the caches and the clients' reaches a maximum, and
-// the rest is left to the file cache of the operating system.
+// On a large machine, only the shares of the caches and the clients keep growing. The others are
+// capped, and the unused memory is left to the file cache of the operating system.
 //
 // Threads: any.
 #ifndef SESHAT_CONFIG_MEMORY_SHARES_HPP
@@ -58,7 +58,7 @@ struct MemoryBudget {
   return shares;
 }
 
-// Returns the memory that one write may use for its changes, in addition to the MemoryBudget. If
+// Returns the memory that one write may use for its changes. This memory is not part of the MemoryBudget. If
 // the write runs a script, the script may use the same amount. `setting_mb` is
 // limits.max_memory_per_write_mb; 0 derives the limit from `memory_mb`.
 [[nodiscard]] constexpr std::uint64_t max_write_memory_bytes(std::uint64_t memory_mb,

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/mistakes.hpp - explains typical mistakes in settings, flags and subcommands.
 //
-//   suggest_name("lease", names)       "did you mean lease_ms?"
-//   advice_for_flag("--port")        "use --client-addr HOST:PORT, ..."
-//   advice_for_missing_quotes(text, 2)         "a string needs quotes: client_addr = \"127.0.0.1:6379\""
-//   find_misplaced_character(text)   input on which the TOML parser would crash
+//   suggest_name("lease", names)         did you mean lease_ms?
+//   advice_for_flag("--port")            use --client-addr HOST:PORT, ...
+//   advice_for_missing_quotes(text, 2)   a string needs quotes: client_addr = "127.0.0.1:6379"
+//   find_misplaced_character(text)       (finds input on which the TOML parser would crash)
 //
 // Threads: any; these are pure functions.
 #ifndef SESHAT_CONFIG_MISTAKES_HPP
@@ -165,8 +165,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
          !shape.ends_with("00");
 }
 
-// Returns the position of the first mistake that would crash toml++, or npos. Up to version 3.4, it
-// fails an assertion on a section without a name ("[.raft]", marzer/tomlplusplus#301), a '}' where
+// Returns the position of the first mistake that would crash toml++, or npos. Up to version 3.4, toml++ fails an assertion on a section without a name ("[.raft]", marzer/tomlplusplus#301), a '}' where
 // a list expects a value ("[{...}, }]"), and a date without its time ("2026-01-01T:"). Many
 // non-ASCII letters cause undefined behavior, so only ASCII is accepted outside of strings and
 // comments.

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/peer_security.hpp - how nodes authenticate each other, and the files for HTTPS.
 //
-// Nodes use TLS, a shared secret, both, or neither; all nodes of a cluster must use the same.
+// Nodes use TLS, a shared secret, both, or neither; all nodes must make the same choice.
 // config/credentials.hpp reads the files, and peer/credentials.hpp passes their contents to gRPC.
-// They can be replaced while a node runs: existing streams stay, new ones use the new credentials.
+// Credentials can be replaced at run time. Only new streams use the new ones.
 //
 // Threads: PeerSecurity is a plain value; any thread may use ReloadablePeerSecurity.
 // Copy:    this file alone; it needs only the standard library.

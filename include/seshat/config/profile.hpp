@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/profile.hpp - node.profile: settings that are changed together for one purpose.
 //
-//   profile = "applications"    for programs that were written for Redis: pages and jobs of up to
+//   profile = "applications"    for programs that were written for Redis: values of up to
 //                               16 MB, and any client works with any node
 //
 //   defaults  <  profile  <  settings that are given explicitly
 //
 // An explicit setting that cancels the profile gets a warning (config/rules.hpp).
-// Errors about a limit name the profile that raises it, because that is what most people need.
+// When a request exceeds a limit that the profile would raise, the error suggests the profile.
 //
 // Threads: any.
 #ifndef SESHAT_CONFIG_PROFILE_HPP

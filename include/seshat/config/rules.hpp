@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/rules.hpp - rules between settings, and defaults that depend on others.
 //
-//   find_rule_violations(config, given)         all violated rules, as errors and warnings
-//   apply_profile(config, given)         the settings that node.profile changes
-//   derive_memory_settings(config, given)   sizes of caches and logs that follow from storage.memory_mb
-//   fill_derived_settings(config, host)          addresses and members that follow from other settings
+//   find_rule_violations()     returns all violated rules, as errors and warnings
+//   apply_profile()            applies the settings of node.profile
+//   derive_memory_settings()   derives the sizes of caches and logs from storage.memory_mb
+//   fill_derived_settings()    derives the advertised addresses from other settings
 //
-// A configuration without errors is safe to run: a lease ends before votes can be given again, no
-// election starts between two heartbeats, and every node is a member.
+// A configuration without errors is safe to run. A leader's lease ends before its followers may
+// vote again, no election starts between two heartbeats, and a founding node is itself a member.
 //
 // Threads: any; these are pure functions.
 #ifndef SESHAT_CONFIG_RULES_HPP
@@ -156,14 +156,12 @@ class ConfigValidator {
     add_violation(Severity::kWarning, std::string(key), std::string(related_key),
                   display_value(key), std::move(what));
   }
-  // Returns a setting's value for an error message. Returns "" for secrets, and for member lists,
-  // which are too long.
+  // Returns a setting's value for an error message. Returns "" for a secret or a member list, because a secret must stay hidden and a list is too long.
   [[nodiscard]] std::string display_value(std::string_view path) const {
     const SettingDefinition& key = *find_setting(path);
     return key.is_secret || key.type == SettingType::kMembers ? "" : format_value(key.get(config_));
   }
 
-  // Returns the value of the integer setting `path`.
   [[nodiscard]] std::int64_t integer_value(std::string_view path) const {
     return std::get<std::int64_t>(find_setting(path)->get(config_));
   }
@@ -346,7 +344,6 @@ class ConfigValidator {
         "private network");
   }
 
-  // Validates the settings of the section `sql`.
   void check_sql() {
     if (const auto parsed = parse_sql_settings(config_.sql.settings); !parsed) {
       add_error("sql.settings", "", parsed.error().text);
@@ -374,7 +371,6 @@ class ConfigValidator {
     }
   }
 
-  // Checks the settings of the TLS port for clients.
   void check_client_tls() {
     const Config::Client& client = config_.client;
     const std::string port_key = "client.tls_port";
@@ -631,8 +627,8 @@ namespace detail {
 //   advertise_addr         this node's address in initial_members, otherwise internal_addr
 //   advertise_client_addr  client_addr; with client.tls_only, its host and the TLS port
 //   tls_advertise_port     tls_port
-//   advertise_http_addr    http_addr; instead of a wildcard host, that of advertise_client_addr
-// A wildcard host is replaced by `host_name`, because nobody can connect to 0.0.0.0.
+//   advertise_http_addr    http_addr; a wildcard host becomes the host of advertise_client_addr
+// Any other wildcard host is replaced by `host_name`, because nobody can connect to 0.0.0.0.
 inline void fill_derived_settings(Config& config, std::string_view host_name) {
   Config::Node& node = config.node;
   std::vector<Config::Member>& members = config.cluster.initial_members;

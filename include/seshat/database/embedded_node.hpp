@@ -5,10 +5,9 @@
 //
 // src/library/database.cpp compiles this once, for the library `seshat`.
 //
-// Guarantees: each callback is called exactly once, also when the node fails or is closed.
-// Bounds:     operations that wait hold at most kMaxInFlightBytes; further ones get an error at
-//             once.
-// Threads:    execute(): any.
+// Guarantees: each callback is called exactly once, even if the node fails or is closed.
+// Bounds:     operations in flight use at most kMaxInFlightBytes. Further ones fail with kBusy.
+// Threads:    any thread may call execute().
 #ifndef SESHAT_DATABASE_EMBEDDED_NODE_HPP
 #define SESHAT_DATABASE_EMBEDDED_NODE_HPP
 
@@ -36,7 +35,7 @@ namespace seshat {
 
 namespace database_detail {
 
-// Converts the options of a Database to server settings. They pass through the daemon's
+// Converts the options of a Database to server settings. The options pass through the daemon's
 // command-line parser, so the same rules and error messages apply.
 inline Settings to_server_settings(const Database::Options& options) {
   Arguments arguments;
@@ -127,7 +126,6 @@ class EmbeddedNode final : public Database::Node {
     operation->fail({DatabaseError::Reason::kStopped, std::move(text)});
   }
 
-  // Returns whether the calling thread is inside a callback from this node.
   [[nodiscard]] bool is_in_callback() const override {
     return callback_thread_ == std::this_thread::get_id();
   }

@@ -2,11 +2,11 @@
 // seshat/format/cluster_version.hpp - the release whose rules all nodes of a cluster follow.
 //
 //   each node's Hello ──> ClusterMembership ──> Operation ──> MachineState ──> Keyspace
-//   the newest version    rises when all        stamped by    the highest      commands ask it
-//   that it knows         members know more     the leader    applied stamp
+//   reports its newest    rises once all        stamped by    keeps highest    commands read
+//   supported version     members are upgraded  the leader    applied stamp    the version here
 //
-// The log contains commands, not their effects. So a change of what a command writes, replies or
-// counts as steps must depend on this version:
+// The log contains commands, not their effects, so all nodes must execute a command alike. Any
+// change to a command's writes, reply or step count must therefore depend on this version:
 //
 //   if (keys.cluster_version() >= ClusterVersion::k1_1) ...
 //
@@ -30,8 +30,7 @@ enum class ClusterVersion : std::uint8_t {
 };
 
 // A bit set of the optional features of a build. A cluster uses a feature only if all its members
-// have the feature. The bits are chosen to match what nodes of release 1.0 send in the same field:
-// their newest operation format version, which is 4 without Lua and 5 with Lua.
+// have the feature. Nodes of release 1.0 send their operation format version in the same field: 4 without Lua, and 5 with Lua. The bits are chosen to match these two values.
 using Capabilities = std::uint32_t;
 inline constexpr Capabilities kCanRunScripts = 1;
 inline constexpr Capabilities kCanRunCommands = 4;  // set in every build

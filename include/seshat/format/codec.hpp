@@ -2,8 +2,8 @@
 // seshat/format/codec.hpp - converts records and operations to bytes and back.
 //
 // The format is Protocol Buffers, defined in proto/seshat.proto. nanopb converts most records
-// (format/protobuf.hpp). Those on the path of each request have a faster encoder, for which
-// describe() lists their fields (format/fields.hpp). Messages between nodes are in peer/codec.hpp.
+// (format/protobuf.hpp). The records that every request needs use a faster encoder
+// (format/fields.hpp), and describe() lists their fields. peer/codec.hpp encodes peer messages.
 //
 // A log entry with two bytes of data:
 //
@@ -105,7 +105,6 @@ inline std::optional<Error> record_error(const char* name, std::uint32_t version
   return std::nullopt;
 }
 
-// Returns the serialized bytes of `record`.
 template <class Record>
 [[nodiscard]] std::string encode_to_string(const Record& record) {
   std::string out;
@@ -152,7 +151,7 @@ void describe(auto& field, const LogEntryRow& row) {
   field(6, row.followed_by);
 }
 
-// Wraps a log entry in an LogEntryRow, the form in which entries in a list are encoded.
+// Wraps a log entry in a LogEntryRow, the form in which entries in a list are encoded.
 template <class Out>
 LogEntryRow record_to_encode(const raft::Entry& entry, const FieldWriter<Out>& /*by*/) {
   return {entry};
@@ -273,7 +272,7 @@ inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
 }
 
 // The index and state of one Redis database in an encoded MachineState. The encoding omits a
-// database that is empty and still has its initial internal id (DatabaseState::number).
+// database that is empty and still has its initial storage number (DatabaseState::number).
 struct DatabaseStateWithIndex {
   std::uint32_t database = 0;  // the index that clients pass to SELECT
   DatabaseState state;

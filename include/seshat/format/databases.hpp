@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/format/databases.hpp - the databases of a data group: their numbers in row keys, and how
-// many keys they have.
+// seshat/format/databases.hpp - the storage numbers and key counts of a group's databases.
 //
-//   database, as clients select it    0   1   2  ...  15    16          17          ... 1023
-//   its first number in row keys      0   1   2  ...  15    2^31 + 16   2^31 + 17   ...
+// Row keys identify a Redis database by its storage number, not by the index that clients select:
 //
-// A database is emptied by giving it a new number, counted from 16. Two are exchanged by exchanging
-// their numbers. A number is never used again (store/compaction.hpp).
+//   index for SELECT          0   1   2  ...  15    16          17          ... 1023
+//   initial storage number    0   1   2  ...  15    2^31 + 16   2^31 + 17   ...
+//
+// FLUSHDB empties a database by giving it a new storage number. New numbers count up from 16, and
+// are never reused (store/compaction.hpp). SWAPDB exchanges the numbers of two databases.
 //
 // Threads: none inside.
 #ifndef SESHAT_FORMAT_DATABASES_HPP
@@ -24,9 +25,9 @@ namespace seshat {
 inline constexpr std::uint32_t kStandardDatabaseCount = 16;
 inline constexpr std::uint32_t kMaxDatabases = 1024;
 
-// The id and key counts of one Redis database.
+// The storage number and key counts of one Redis database.
 struct DatabaseState {
-  std::uint32_t number = 0;     // the database's id in row keys; FLUSHDB and SWAPDB change it
+  std::uint32_t number = 0;     // the storage number; FLUSHDB and SWAPDB change it
   std::uint64_t key_count = 0;  // not stored for database 0; see database_state_of() in records.hpp
   // The number of keys that have an expiry time.
   std::uint64_t expiring_count = 0;
@@ -34,8 +35,7 @@ struct DatabaseState {
   friend bool operator==(const DatabaseState&, const DatabaseState&) = default;
 };
 
-// The states of all Redis databases of a Raft group. Databases with an index of 16 or more take
-// memory only once they are used, because this object is copied for each batch of log entries.
+// The states of all Redis databases of a Raft group. This object is copied for each batch of log entries, so it must be small: a database with an index of 16 or more takes memory only once it is used.
 class DatabaseStates {
  public:
   DatabaseStates() {
@@ -61,8 +61,7 @@ class DatabaseStates {
   [[nodiscard]] std::uint32_t storage_number(std::uint32_t database) const {
     return (*this)[database].number;
   }
-  // Returns the index of the database whose id in row keys is `number`. Returns nullopt if no
-  // database has this id, as happens after a flush.
+  // Returns the index of the database with the given storage number. Returns nullopt if there is none, as happens after a flush.
   [[nodiscard]] std::optional<std::uint32_t> find_by_storage_number(std::uint32_t number) const {
     std::optional<std::uint32_t> found;
     for_each([&](std::uint32_t database, const DatabaseState& state) {
@@ -89,7 +88,7 @@ class DatabaseStates {
   }
 
  private:
-  // A database whose index is kStandardDatabaseCount or higher starts with the id kExtraDatabaseNumberBase + index.
+  // The initial storage number of an ExtraDatabase is this base plus its index.
   static constexpr std::uint32_t kExtraDatabaseNumberBase = 1U << 31;
 
   // The index and state of a Redis database whose index is 16 or higher.
@@ -107,8 +106,7 @@ class DatabaseStates {
   }
 
   std::array<DatabaseState, kStandardDatabaseCount> standard_databases_;
-  std::vector<ExtraDatabase>
-      extra_databases_;  // the used databases with index >= 16, sorted by index
+  std::vector<ExtraDatabase> extra_databases_;  // only those in use, sorted by index
 };
 
 }  // namespace seshat

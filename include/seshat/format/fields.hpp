@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/format/fields.hpp - the fast encoder, for the records on the path of each request.
 //
-// nanopb would take 70 % of the time of a SET. All other records use it (format/protobuf.hpp).
+// With nanopb, these records would take 70 % of the time of a SET. All other records do use nanopb
+// (format/protobuf.hpp).
 //
 //   void describe(auto& field, Is<Point> auto& point) {     in namespace seshat::codec
 //     field(1, point.x);
 //     field(2, point.name);
 //   }
-//   append_record(out, point);                                     writes x and name
-//   if (!read(bytes, point)) return damaged;                sets x and name
+//   append_record(out, point);                              writes x and name
+//   if (!read_record(bytes, point)) return damaged;         sets x and name
 //
 // The numbers and types of the fields are those of proto/seshat.proto, and describe() names them in
 // ascending order. The bytes are Protocol Buffers (format/wire.hpp): numbers that are 0 and empty
@@ -119,7 +120,6 @@ class FieldWriter {
   void version(std::uint32_t value) { out_.number(1, std::uint64_t{value}); }
 
  private:
-  // Writes `value` as a nested message.
   template <class Record>
   void write_nested_record(std::uint32_t field, const Record& value) {
     wire::SizeCounter size;
@@ -151,7 +151,7 @@ class FieldReader {
       advance_to_next_field();
     }
   }
-  // Passes the raw bytes of fields to read_field_value(field, bytes), as long as the next field number is
+  // Passes the raw bytes of fields to take(field, bytes), as long as the next field number is
   // between `first` and `last`. `take` returns whether the bytes are valid.
   void encoded(std::uint32_t first, std::uint32_t last, auto take) {
     for (std::string_view bytes; next_field_number_ >= first && next_field_number_ <= last;
@@ -162,7 +162,7 @@ class FieldReader {
   }
   // Reads the record's version from the input. The unused parameter gives this function the same
   // signature as in FieldWriter.
-  void version(std::uint32_t /*record_to_encode*/) { (*this)(1, version_); }
+  void version(std::uint32_t /*value*/) { (*this)(1, version_); }
   [[nodiscard]] std::uint32_t version() const { return version_; }
 
   // Reads all fields. Returns whether the bytes are complete and valid.
@@ -241,8 +241,7 @@ class FieldReader {
   }
 
   wire::Reader in_;
-  std::uint32_t next_field_number_ =
-      0;  // the number of the field to read next; 0 after the last one
+  std::uint32_t next_field_number_ = 0;  // 0 after the last field
   std::uint32_t version_ = 0;
 };
 

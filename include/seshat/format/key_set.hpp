@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/format/key_set.hpp - a set of slots and databases: what a shard has, or what moves.
+// seshat/format/key_set.hpp - a set of slots and databases, such as those that a shard owns.
 //
-// Keys move in units. A unit is a slot of database 0, or one of the other databases:
+// Keys move between shards in units. A unit is one slot of database 0, or a whole other database:
 //
 //   unit   0 ... 16383     16385 ... 17407
 //          the slots       databases 1 to 1023
@@ -67,7 +67,6 @@ struct KeySet {
     }
     for (const std::uint32_t database : databases) visit(key_unit_of(database, 0));
   }
-  // Returns the slots and databases of this set as a bit set.
   [[nodiscard]] KeyUnits to_bitset() const {
     KeyUnits units;
     for_each([&](KeyUnit unit) { units.set(unit); });

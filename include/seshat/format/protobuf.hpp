@@ -6,11 +6,11 @@
 //
 //   C++ record <── bind() ──> nanopb's struct <── pb_encode(), pb_decode() ──> bytes
 //
-// scripts/build-proto generates the structs and bind() from proto/seshat.proto. A field without a
-// member of its name does not compile.
+// scripts/build-proto generates the structs and bind() from proto/seshat.proto. For each protobuf
+// field, the C++ record needs a member of the same name, or bind() does not compile.
 //
-// Bounds:  those of proto/seshat.options; a longer text is cut when it is written, and refused when
-//          it is read. Lists of numbers and of messages have at most kMaxElements.
+// Bounds:  proto/seshat.options limits the length of strings. encode() truncates a longer string,
+//          and decode() rejects it. A list of numbers or messages has at most kMaxElements.
 // Threads: any. Needs: nanopb (-lprotobuf-nanopb).
 #ifndef SESHAT_FORMAT_PROTOBUF_HPP
 #define SESHAT_FORMAT_PROTOBUF_HPP
@@ -157,7 +157,7 @@ struct Reader {
     return copier.ok;
   }
   // Decodes one string, number or message. Returns false if the input has a number where bytes are
-  // expected; nanopb then passes a stream whose callback is not read_input().
+  // expected. To detect that case, it checks the stream's callback: for a number, nanopb passes a temporary stream that does not use read_input().
   template <class Message, class T>
   static bool read_element(pb_istream_t* in, T& value) {
     if constexpr (codec::Text<T>) {

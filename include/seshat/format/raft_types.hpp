@@ -2,9 +2,9 @@
 // seshat/format/raft_types.hpp - the numbers, entries and messages of raft.hpp, for headers that
 // do not call the class Raft.
 //
-// raft.hpp has to stay one file, so that it can be copied. The Makefile therefore extracts its
-// first part. After a change of the algorithm, only the units that run it are compiled again. Other
-// builds get the whole file.
+// raft.hpp has to stay one file, so that it can be copied. To shorten rebuilds, the Makefile
+// extracts its first part, which defines these types. A change to the algorithm then recompiles
+// only the code that uses the class Raft. Other build systems include all of raft.hpp.
 #ifndef SESHAT_FORMAT_RAFT_TYPES_HPP
 #define SESHAT_FORMAT_RAFT_TYPES_HPP
 

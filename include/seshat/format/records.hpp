@@ -46,7 +46,6 @@ inline constexpr std::uint32_t kScriptOperationVersion = 5;
 [[nodiscard]] constexpr std::uint32_t operation_format_version(ClusterVersion version) {
   return kScriptOperationVersion + static_cast<std::uint32_t>(version);
 }
-// Returns the record format version that belongs to a cluster version.
 [[nodiscard]] constexpr std::uint32_t record_format_version(ClusterVersion version) {
   return kBaselineRecordVersion + static_cast<std::uint32_t>(version);
 }
@@ -102,7 +101,7 @@ struct MachineState {
   Term applied_term;
   std::uint64_t key_count = 0;  // number of keys in all databases
   std::uint64_t time_ms = 0;    // the highest timestamp of all applied entries
-  // The last applied Raft configuration and its log index, which is 0 if none was applied.
+  // The last applied Raft configuration and its log index. The index is 0 if none was applied.
   Index configuration_index = {};
   raft::Configuration configuration = {};
   std::uint64_t expiring_count = 0;  // number of keys with a time to live, in all databases
@@ -114,7 +113,7 @@ struct MachineState {
   Index last_creation = {};
   Index creation_before_flush = {};
   DatabaseStates databases = {};
-  // The internal database number that the next flushed database gets.
+  // The storage number that the next flushed database gets.
   std::uint32_t next_database_number = kStandardDatabaseCount;
   // Whether this node has deleted the shard's keys because its replica moved to another node (see
   // raft::Raft::is_empty).
@@ -122,13 +121,11 @@ struct MachineState {
   bool is_importing = false;            // an import is running (kv/commands/import.hpp)
   std::uint64_t purged_rows = 0;        // rows deleted to clean up after key moves between shards
   ClusterVersion cluster_version = {};  // the highest cluster version in any applied entry
-  std::uint32_t imported_database = 0;  // since 1.1: 1 + the database that is imported into; 0: all
+  std::uint32_t imported_database = 0;  // since 1.1: the import's target database plus 1; 0: all
 
-  // Returns whether an import into all databases is running.
   [[nodiscard]] bool is_importing_all_databases() const {
     return is_importing && imported_database == 0;
   }
-  // Returns whether an import into `database` is running.
   [[nodiscard]] bool is_importing_database(std::uint32_t database) const {
     return is_importing_all_databases() || imported_database == database + 1;
   }
@@ -149,7 +146,7 @@ inline constexpr std::string_view kMachineStateRowKey{"\x00", 1};
   return changes != 0;
 }
 
-// Returns a database's id in row keys and its key counts. The counts of database 0 are computed as
+// Returns a database's storage number and its key counts. The counts of database 0 are computed as
 // the totals minus the other databases, so that a write to database 0 updates only the totals.
 [[nodiscard]] inline DatabaseState database_state_of(const MachineState& state,
                                                      std::uint32_t database) {
@@ -425,7 +422,7 @@ struct ShardMap {
   std::vector<std::uint64_t> fenced = {};  // data directory ids of lost nodes, which are locked out
   // The last epoch in which keys moved to another shard or key_scope_of() changed.
   std::uint64_t routing_epoch = 0;
-  // The last epoch in which key_scope_of() changed, which says what keys a script may use together.
+  // The last epoch that changed which keys a script may use together (key_scope_of()).
   std::uint64_t rules_since = 0;
   // The latest plan for moving keys between shards, if any.
   std::optional<MovePlan> plan = {};
@@ -462,7 +459,6 @@ struct Origin {
   // Returns whether this record says how the node entered its cluster: by founding or by joining
   // it.
   [[nodiscard]] bool is_recorded() const { return !founders.empty() || !join_addr.empty(); }
-  // Returns whether the node was first started to join an existing cluster.
   [[nodiscard]] bool has_join_address() const { return !join_addr.empty(); }
 
   friend bool operator==(const Origin&, const Origin&) = default;
@@ -536,7 +532,6 @@ struct PeerMessage {
 // A hash of what the log entries from `first` to `last` have written on a node. It must be equal on
 // all nodes with the same version; see kv/state_digests.hpp.
 struct StateDigest {
-  // `first` and `last` are the range of log entries that the digest covers.
   Index first;
   Index last;
   std::uint64_t hash = 0;
@@ -568,7 +563,7 @@ struct GroupStatus {
   bool restoring = false;                 // a snapshot is being received or installed
   std::vector<StateDigest> digests = {};  // hashes of recent writes, oldest first
   bool has_forgotten = false;  // the replica lost acknowledged entries and is catching up
-  // The shard's Raft configuration and load. Only the leader sends them, and only if the shard is
+  // The shard's Raft configuration and usage. Only the leader sends them, and only if the shard is
   // replicated on selected nodes instead of on all (GroupInfo::is_placed). `members` is omitted
   // during a membership change.
   std::optional<raft::Configuration> members = {};
@@ -679,7 +674,7 @@ struct Published {
   std::uint64_t number = 0;  // a message's sequence number, or the id of a request and its reply
   std::uint64_t channel_size_bytes = 0;  // length of the channel name at the start of `body`
   std::string body = {};
-  // A log entry whose published messages must reach subscribers before this message.
+  // Subscribers must first receive the messages that scripts published in this log entry.
   Index after_entry = {};
   GroupId after_group = {};  // the group whose log contains `after_entry`
   friend bool operator==(const Published&, const Published&) = default;
@@ -734,7 +729,7 @@ struct Frame {
   std::vector<ForwardedRequest> forwarded;
   std::vector<ForwardedReply> forwarded_replies;
   bool heard = false;  // the sender got data from the receiver since its last frame
-  // If not 0, this frame's only message has a large body of this size, which later frames carry.
+  // If not 0, this frame has a single message with a body of this size. The body is too large for one frame, and follows in the `piece` of later frames.
   std::uint64_t body_size_bytes = 0;
   std::string piece;  // the next chunk of a large message body
   // Pub/Sub messages and their control messages.

@@ -1,10 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/format/releases.hpp - the formats of each version, to tell whether an older version could
-// read what a newer one has written.
+// seshat/format/releases.hpp - the format versions of each release, and which data it can read.
 //
 //   can_read_data_of("1.0.0", "1.1.0")     false: 1.1.0 writes newer records and operations
 //
-// Whenever a format changes, the version has to change, too (version.hpp). The static_assert below
+// Whenever a format changes, the release number must change, too (version.hpp). The static_assert
 // and tests/unit/format/releases_test.cpp fail otherwise.
 //
 // Threads: any; these are constants and pure functions.

@@ -4,32 +4,32 @@
 // The rows of a data group (column family data_kv). The slot comes first, so that the keys of a
 // slot can be moved, counted and scanned. The hash gives SCAN a cursor that stays valid.
 //
+//   row key                                       row value
 //   00                                            MachineState
 //   10  SS SS  HH HH HH HH HH HH  key             StoredValue; SS = slot, big-endian; HH = hash
-//   11  SS SS  CC CC CC CC  DD DD DD DD  HH.. key the same; CC = copy of the slot, always 0 today;
-//                                                 DD = number of the database, never 0
-//   20  TT TT TT TT TT TT TT TT  SS SS  HH.. key  nothing; TT = when it expires, in ms since 1970
-//   21  TT TT TT TT TT TT TT TT  SS SS  CC.. key  the same for a row that begins with 11
-//   30  HH HH                                     the log index, big-endian, of the last removal of
-//                                                 a key whose hash ends in HH HH: for WATCH of
-//                                                 absent keys
+//   11  SS SS  CC CC CC CC  DD DD DD DD  HH.. key StoredValue; CC = reserved, always 0;
+//                                                 DD = storage number of the database, never 0
+//   20  TT TT TT TT TT TT TT TT  SS SS  HH.. key  empty (expiry index); TT = Unix time in ms
+//   21  TT TT TT TT TT TT TT TT  SS SS  CC.. key  the same, for a row that begins with 11
+//   30  HH HH                                     for WATCH of absent keys: the log index
+//                                                 (big-endian) of the last removal of a key whose
+//                                                 hash ends in HH HH
+//   40 ..., 50 ...                                pages of large collections, and pages that await
+//                                                 deletion; see collections/page_rows.hpp
 //   60 ...                                        scripts; see kv/script_store.hpp
 //   61 ...                                        libraries of functions; see kv/function_store.hpp
 //   70 ...                                        users; see kv/users.hpp
-//   78 ...                                        what SQL has changed; see kv/outbox.hpp
-//   79                                            the mark of an import; see kv/commands/import.hpp
+//   78 ...                                        state of the SQL outbox; see kv/outbox.hpp
+//   79                                            progress of an import; see kv/commands/import.hpp
 //   7a, 7b ..., 7c                                ownership and locks; see kv/shards/guard.hpp
-//
-//   40, 50                                        pages of large collections, and pages that
-//                                                 nothing needs any more: collections/page_rows.hpp
 //
 //   "foo" (slot 12182) is stored at  10  2f 96  75 18 fe d9 d5 77  66 6f 6f
 //
-// Databases: clients select database 0 to 15. MachineState says which number each has in row keys
-//          at the moment, so that FLUSHDB, FLUSHALL and SWAPDB change only MachineState. The rows
-//          of a number that no database has any more are dead: nobody reads them, and compactions
-//          remove them (store/compaction.hpp). Database 0 has the number 0 until it is emptied
-//          or exchanged, and its rows are those of releases with one database.
+// Databases: MachineState maps each database to the storage number in its row keys. FLUSHDB,
+//          FLUSHALL and SWAPDB therefore change only MachineState. After a flush, the rows with
+//          the old number are unreachable, and compactions remove them (store/compaction.hpp).
+//          Database 0 has the number 0 until it is flushed or swapped. Rows with number 0 keep
+//          the shorter format of the releases that had only one database.
 //
 // Threads: any.
 #ifndef SESHAT_FORMAT_ROW_KEYS_HPP
@@ -48,12 +48,10 @@
 
 namespace seshat {
 
-// The first byte of a row key, which says what the row stores. Keys with a "Numbered" prefix also
-// contain a database id (DatabaseState::database_number); the others imply id 0.
+// The first byte of a row key, which says what the row stores. Keys with a "WithDatabase" prefix also contain the database's storage number; the others imply number 0.
 inline constexpr char kValuePrefix = '\x10';
 inline constexpr char kValueWithDatabasePrefix = '\x11';
 inline constexpr char kExpiryPrefix = '\x20';
-// The prefix of expiry index rows whose keys contain a database number.
 inline constexpr char kExpiryWithDatabasePrefix = '\x21';
 // The prefix of the rows that record when keys were last removed, for WATCH.
 inline constexpr char kLastRemovalRowPrefix = '\x30';
@@ -62,14 +60,13 @@ inline constexpr std::string_view kImportProgressRowKey = "\x79";
 inline constexpr std::size_t kValueKeyHeaderBytes = 9;  // size of the prefix, slot and hash
 // The size of the prefix, expiry time, slot and hash in a key of the expiry index.
 inline constexpr std::size_t kExpiryKeyHeaderBytes = 17;
-// The size of two fields that a row key has only if its database id is not 0: a reserved "copy"
-// field and the database id.
+// The size of two fields that a row key has only if its storage number is not 0: the reserved field CC and the storage number DD.
 inline constexpr std::size_t kDatabaseFieldsBytes = 8;
 
 // Returns the 64-bit FNV-1a hash of `key`. The function must never change, because row keys on disk
 // contain 48 bits of the hash.
 [[nodiscard]] inline std::uint64_t key_hash(std::string_view key) { return fnv1a(key); }
-// Writes the row key of a user's key to `out`. `number` is the DatabaseState::database_number of its
+// Writes the row key of a user's key to `out`. `number` is the storage number of the key's
 // database, and `slot` must be slot_of(key).
 inline void build_value_row_key(std::uint32_t number, Slot slot, std::string_view key,
                                 std::string& out) {
@@ -89,11 +86,10 @@ inline void build_value_row_key(std::uint32_t number, Slot slot, std::string_vie
   out.append(key);
 }
 
-// The parts of a value's row key.
 struct ValueRowKeyParts {
   std::uint32_t slot_copy = 0;        // reserved for several copies of a slot; always 0 today
-  std::uint32_t database_number = 0;  // the database's id (DatabaseState::database_number)
-  std::uint64_t slot_and_hash = 0;    // slot and hash, by which the rows of a database are sorted
+  std::uint32_t database_number = 0;  // the storage number (DatabaseState::number)
+  std::uint64_t slot_and_hash = 0;    // determines the order of a database's rows
   std::string_view key;
 };
 // Splits the row key of a value into its parts. Returns nullopt if `row` is not the key of a value.
@@ -114,7 +110,7 @@ struct ValueRowKeyParts {
   return place;
 }
 
-// Returns the lowest row key at `position` (slot and hash) in the database whose id is `number`.
+// Returns the lowest row key at `position` (slot and hash) in the database with the storage number `number`.
 [[nodiscard]] inline std::string first_row_key_at(std::uint32_t number, std::uint64_t position) {
   std::string bytes;
   append_big_endian(bytes, position, 8);
@@ -124,8 +120,7 @@ struct ValueRowKeyParts {
   return row.append(bytes, 2);
 }
 
-// Writes to `out` the key under which the expiry index lists the value at `build_value_row_key`. The key
-// begins with kExpiryPrefix or kExpiryWithDatabasePrefix.
+// Writes to `out` the expiry index key for the value at `value_key`. The result begins with kExpiryPrefix or kExpiryWithDatabasePrefix.
 inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view value_key,
                                  std::string& out) {
   out.assign(1, value_key.starts_with(kValueWithDatabasePrefix) ? kExpiryWithDatabasePrefix
@@ -147,8 +142,8 @@ inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view v
   return key.append(expiry_key.substr(1 + sizeof(std::uint64_t)));
 }
 
-// Returns the key of the row that records when the value at `build_value_row_key` was last deleted. Values
-// whose hashes end in the same 16 bits share one row. The database id `number` is mixed into the
+// Returns the key of the row that records when the value at `value_key` was last deleted. Values
+// whose hashes end in the same 16 bits share one row. The database's storage number is mixed into the
 // hash, so that equal keys in two databases rarely share a row.
 [[nodiscard]] inline std::string last_removal_row_key(std::uint32_t number,
                                                       std::string_view value_key) {

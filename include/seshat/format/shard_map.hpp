@@ -13,8 +13,9 @@
 //                3       data     8192 to 16383         2, 4, 6 ...   placed
 //                4       SQL                                          all members
 //
-// Moves change the map (cluster/move_plans.hpp). Group 1 is a shard while it has keys. A placed
-// shard that has lost all its keys is spare: clients do not see it, and a later move uses it again.
+// A "placed" group has replicas only on selected nodes. Moving keys between shards changes the map
+// (cluster/move_plans.hpp). Group 1 counts as a shard only while it has keys. A placed shard that
+// has lost all its keys is kept as a spare: clients do not see it, and a later move can reuse it.
 //
 // Threads: none inside.
 #ifndef SESHAT_FORMAT_SHARD_MAP_HPP
@@ -131,7 +132,7 @@ namespace seshat {
 // A ShardMap with lookup tables from slots and databases to shards.
 class RoutingTable {
  public:
-  // Builds the lookup tables. `has_shard_map` is false on a joining node, which has no map yet and must
+  // Builds the lookup tables. `is_known` is false on a joining node, which has no map yet and must
   // not route requests.
   explicit RoutingTable(ShardMap map = initial_shard_map(1), bool is_known = true)
       : map_(std::move(map)), has_shard_map_(is_known) {
@@ -153,7 +154,7 @@ class RoutingTable {
   [[nodiscard]] const ShardMap& map() const { return map_; }
   // Returns whether this node has the cluster's shard map. A joining node has none yet.
   [[nodiscard]] bool has_shard_map() const { return has_shard_map_; }
-  // Returns the last shard map version in which keys changed their shard or key_scope_of() changed.
+  // Returns the last epoch in which keys moved to another shard or key_scope_of() changed.
   [[nodiscard]] std::uint64_t routing_epoch() const { return map_.routing_epoch; }
   // Returns whether kFirstDataGroup has all keys, so that the cluster acts like one Redis server.
   [[nodiscard]] bool is_unsharded_cluster() const { return key_scope_ == KeyScope::Kind::kAll; }
@@ -169,7 +170,6 @@ class RoutingTable {
   // the ACL users.
   [[nodiscard]] const std::vector<GroupId>& shards() const { return shards_; }
   [[nodiscard]] const std::vector<GroupId>& data_groups() const { return data_groups_; }
-  // Returns the number of databases.
   [[nodiscard]] std::uint32_t database_count() const { return database_count_; }
 
   // Returns the shard that owns the keys of `slot` in `database`. Only database 0 is divided by

@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/format/shard_steps.hpp - the log entries of moves and of transactions over several shards,
-// and what a shard stores about them.
+// seshat/format/shard_steps.hpp - log entries and records of key moves and two-phase commits.
 //
 // The numbers of all enums are stored, and must never change.
 //
@@ -93,8 +92,7 @@ struct Ownership {
   bool is_closed = false;   // requests for `keys` must wait until the move commits or is cancelled
   std::uint64_t token = 0;  // a random id of the process that sends the rows
   std::uint64_t sequence = 0;
-  // A fingerprint of the ids that the databases have in row keys. Flushing a database changes its
-  // id, so the fingerprint reveals a flush during the move.
+  // A fingerprint of the databases' storage numbers. Flushing a database changes its number, so the fingerprint reveals a flush during the move.
   std::uint64_t numbers = 0;
   std::vector<KeyCount> counts;  // key counts of each database for which rows have arrived
 
@@ -131,7 +129,7 @@ struct CommitStep {
 
   Kind kind = Kind::kPrepare;
   TransactionId id = {};
-  // In a kPrepare step: the shard whose log records whether the transaction commits. If 0, the step
+  // In a kPrepare step: the shard that decides whether the transaction commits. If 0, the step
   // only locks the whole shard for a backup.
   GroupId home = {};
   std::vector<GroupId> others = {};  // in a kCommit step: the other participating shards

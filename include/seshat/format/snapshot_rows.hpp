@@ -33,7 +33,7 @@ struct SnapshotRows {
   // The rows, encoded by append_row().
   std::string rows;
   std::string last_key;
-  bool is_last_chunk = false;  // whether `rows` ends the snapshot
+  bool is_last_chunk = false;
 };
 
 // Reads a complete snapshot from this node's disk. Calls may block, and must not overlap.

@@ -5,19 +5,19 @@
 //   18 ac 02     field 3, a varint: 300   7 bits per byte, lowest first; 80 means "more"
 //   2a 02 4f 4b  field 5, bytes:    "OK"  a length, then that many bytes
 //
-//   wire::Writer out(text, size_bytes);          wire::Reader in(text);
-//   out.number(1, version);                      while (in.next()) {
-//   out.bytes(5, data);                            if (in.field_number() == 1) in.read_value(version);
-//   out.flush();                                   if (in.field_number() == 5) in.read_value(data);
-//                                                }
-//                                                if (!in.ok()) return damaged;
+//   wire::Writer out(text, size_bytes);     wire::Reader in(text);
+//   out.number(1, version);                 while (in.next()) {
+//   out.bytes(5, data);                       if (in.field_number() == 1) in.read_value(version);
+//   out.flush();                              if (in.field_number() == 5) in.read_value(data);
+//                                           }
+//                                           if (!in.ok()) return damaged;
 //
-// Size has the same functions as Writer, but only counts bytes. Write a record's fields in one
-// template for both, and the length always matches the content.
+// SizeCounter has the same functions as Writer, but only counts bytes. If one function template
+// passes a record's fields to both, the counted length always matches the written content.
 //
 // As in proto3, 0 and empty bytes are left out. A Reader accepts fields in any order, skips unknown
-// ones, and trusts no length. Invalid input makes it not ok(). This includes groups, field
-// number 0, and numbers that do not fit.
+// ones, and checks every length. After invalid input, ok() returns false. Protobuf groups, field
+// number 0, and numbers that overflow are all invalid.
 //
 // Threads: none inside. Copy: this file alone; it needs only the standard library.
 #ifndef SESHAT_FORMAT_WIRE_HPP
@@ -152,7 +152,6 @@ class Reader {
 
   // Moves to the next field. Returns false at the end, if the input is invalid, or after mark_invalid().
   [[nodiscard]] bool next();
-  // Returns the protobuf field number of the current field.
   [[nodiscard]] std::uint32_t field_number() const { return field_number_; }
 
   // Copies the current field into `value`. A wrong type, or a number that does not fit, makes the
@@ -219,8 +218,7 @@ class Reader {
     std::uint64_t size_bytes = 0;
     if (type_ == Type::kBytes) return read_varint(size_bytes) && read_bytes(size_bytes);
     if (type_ == Type::kFixed64) return read_bytes(8);
-    return type_ == Type::kFixed32 &&
-           read_bytes(4);  // protobuf groups and unknown types are invalid
+    return type_ == Type::kFixed32 && read_bytes(4);  // all other types are invalid
   }
   [[nodiscard]] bool read_bytes(std::uint64_t size_bytes) {
     if (size_bytes > remaining_bytes()) return false;

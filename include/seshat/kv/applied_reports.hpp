@@ -1,23 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/applied_reports.hpp - tells the event loop and readers what applied entries changed.
 //
-//   applying     begin_batch() ──> batch_report() ... ──> the rows are visible ──> publish()
-//   event loop   take_reports_up_to() ──> the reports of all batches up to an entry, as one
+//   apply thread   begin_batch() ──> batch_report() ──> rows are visible ──> publish_batch_report()
+//   event loop     take_reports_up_to() ──> one merged report of all batches up to a log index
 //
-//   ChangedKeys       which keys have changed, for clients that cache values
-//   ReadyKeys        which keys have gained elements that clients wait for (BLPOP, XREAD):
-//                     server/blocked_clients.hpp lets them try again
-//   DatabaseStorageNumbers   which number each database has in row keys
+//   ChangedKeys              the keys that have changed, for client-side caching
+//   ReadyKeys                the keys that have gained elements; server/blocked_clients.hpp wakes
+//                            the clients that are blocked on them (BLPOP, XREAD)
+//   DatabaseStorageNumbers   the number that identifies each database in row keys
 //
 // Every node reports the entries that it applies, no matter which node proposed them. So clients
 // also learn of writes that were sent to other nodes, and can wait on any node.
 //
-// Guarantees: after enable_reporting() has returned true, every change is reported that was not visible in
-//             the rows at that time, until disable_reporting() is called.
-// Cost:       nothing while reports are not wanted.
-// Threads:    begin_batch(), is_reporting_batch(), batch_report(), discard_batch_report(), publish(), add_ready_key(), mark_all_changed(),
-//             begin_renumbering(): the thread that applies entries. Readers of DatabaseStorageNumbers: any. All
-//             others: the event loop.
+// Guarantees: once enable_reporting() has returned true, every change that becomes visible later is
+//             reported, until disable_reporting() is called.
+// Cost:       no reports are collected while reporting is disabled.
+// Threads:    the event loop enables, disables and takes reports. Any thread may read
+//             DatabaseStorageNumbers. Everything else runs on the thread that applies entries.
 #ifndef SESHAT_KV_APPLIED_REPORTS_HPP
 #define SESHAT_KV_APPLIED_REPORTS_HPP
 
@@ -39,7 +38,7 @@
 namespace seshat {
 
 // Passes reports about applied entries from the applying thread to the event loop. `Report` must
-// have empty() and add(Report&&), which merges a later report into it.
+// have empty(), and an add(Report&&) that merges in a later report.
 template <class Report>
 class ApplyReportQueue {
  public:
@@ -141,7 +140,6 @@ class ChangedKeys {
     if (size_bytes_ > kMaxBytes) return mark_all_changed();
     keys_.emplace(key, index);
   }
-  // Marks all keys as changed.
   void mark_all_changed() {
     keys_.clear();
     size_bytes_ = 0;
@@ -225,8 +223,7 @@ class ReadyKeyReports : public ApplyReportQueue<ReadyKeys> {
   void mark_all_changed() { batch_report().all_keys_changed = true; }
 };
 
-// Maps each Redis database to the internal id ("number") that its row keys contain. Other threads
-// read the ids through a seqlock.
+// Maps each Redis database to the storage number that its row keys contain. Other threads read the numbers through a seqlock.
 class DatabaseStorageNumbers {
  public:
   DatabaseStorageNumbers() {
@@ -235,25 +232,24 @@ class DatabaseStorageNumbers {
   }
 
   // ---- Reading
-  // Returns the seqlock counter. It is odd while the database ids are changing.
+  // Returns the seqlock counter. It is odd while the storage numbers are changing.
   [[nodiscard]] std::uint64_t seqlock_version() const { return seqlock_version_; }
-  // Returns the id that represents `database` in row keys.
   [[nodiscard]] std::uint32_t storage_number(std::uint32_t database) const {
     return numbers_[database];
   }
-  // Returns whether no database id has changed since seqlock_version() returned `version`. If none has, all
-  // rows read in that time were looked up under the right ids.
+  // Returns whether no storage number has changed since seqlock_version() returned `version`. If none has, all
+  // rows read in that time were looked up under the right numbers.
   [[nodiscard]] bool is_unchanged_since(std::uint64_t version) const {
     return version % 2 == 0 && seqlock_version_ == version;
   }
 
   // ---- Applying
-  // Begins a seqlock write if `next` changes any database id. Call this function before the batch's
+  // Begins a seqlock write if `next` changes any storage number. Call this function before the batch's
   // rows become visible.
   void begin_renumbering(const DatabaseStates& next) {
     if (seqlock_version_ % 2 == 0 && have_database_numbers_changed(next)) ++seqlock_version_;
   }
-  // Stores the new database ids, and ends the seqlock write. Call this function once the batch's
+  // Stores the new storage numbers, and ends the seqlock write. Call this function once the batch's
   // rows are visible.
   void publish(const DatabaseStates& databases) {
     if (seqlock_version_ % 2 == 0 && !have_database_numbers_changed(databases)) return;
@@ -270,15 +266,14 @@ class DatabaseStorageNumbers {
     });
     return changes != 0;
   }
-  // Stores the current internal number of each Redis database.
   void store_numbers(const DatabaseStates& databases) {
     databases.for_each(
         [&](std::uint32_t i, const DatabaseState& state) { numbers_[i] = state.number; });
   }
 
-  // The seqlock counter for `numbers_`. It is odd while the database ids are changing.
+  // The seqlock counter for `numbers_`. It is odd while the numbers are changing.
   std::atomic<std::uint64_t> seqlock_version_{0};
-  // The internal number of each database, by the index that clients pass to SELECT.
+  // The storage number of each database, by the index that clients pass to SELECT.
   std::array<std::atomic<std::uint32_t>, kMaxDatabases> numbers_{};
 };
 

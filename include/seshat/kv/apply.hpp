@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/apply.hpp - what a state machine needs of the commands, which kv.hpp implements.
+// seshat/kv/apply.hpp - declares the functions of kv.hpp that the state machine calls.
 //
 // Threads: see kv/state_machine.hpp.
 #ifndef SESHAT_KV_APPLY_HPP

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/arguments.hpp - reads numbers, ranges and options from the arguments of commands.
 //
-// What these functions accept, and their errors, are those of Redis 7.4.
+// These functions accept the same input and report the same errors as Redis 7.4.
 //
 // Threads: any.
 #ifndef SESHAT_KV_ARGUMENTS_HPP
@@ -82,7 +82,7 @@ inline std::string database_index_error(std::string_view text) {
   return number;
 }
 
-// Parses an integer of at least `minimum`. On failure, writes the error `problem` and returns
+// Parses an integer of at least `minimum`. On failure, writes `problem` as an error reply and returns
 // nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> parse_integer_at_least(resp::Writer& reply,
                                                                         std::string_view text,
@@ -120,14 +120,13 @@ inline std::string database_index_error(std::string_view text) {
   return negative ? -number : number;
 }
 
-// A range of positions in a collection. resolve_index_range() computes it from inclusive Redis indexes, where
-// negative ones count from the end.
+// A range of positions in a collection.
 struct IndexRange {
   std::uint64_t first = 0;
   std::uint64_t count = 0;
 };
 
-// Converts inclusive indexes, as in LRANGE, to a Range within `size` elements. Negative indexes
+// Converts inclusive indexes, as in LRANGE, to an IndexRange within `size` elements. Negative indexes
 // count from the end.
 [[nodiscard]] inline IndexRange resolve_index_range(std::int64_t first, std::int64_t last,
                                                     std::uint64_t size) {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/called_commands.hpp - the commands that scripts called, for MONITOR and commandstats.
 //
-// A script may run on another thread or node, and may be stopped and run again. So the report of
-// its last run travels with its reply, as lines:
+// A script may run on another thread or node, and may be stopped and run again. Its calls are
+// therefore collected in a report, and only the last run's report is sent with the reply:
 //
 //   set 2 0               for each command: how often it was called, and how often it failed
 //   0 "set" "k" "v"       for each call, if MONITOR is on: the database and the arguments
@@ -90,12 +90,12 @@ class ScriptCallRecorder {
     return keys;
   }
 
-  // Pseudo-command names that flag a script as unsafe for sharding. kCrossSlotMarker means that the
+  // Markers are recorded like command names, and flag a script as unsafe for sharding. kCrossSlotMarker means that the
   // script would fail if database 0 were sharded. kCrossDatabaseMarker means that it would fail in any
   // cluster with several shards.
   static constexpr std::string_view kCrossSlotMarker = "!slots";
   static constexpr std::string_view kCrossDatabaseMarker = "!databases";
-  // Records the pseudo-command `name`, unless it is already recorded.
+  // Records the marker `name`, unless it is already recorded.
   void record_marker(std::string_view name) {
     if (std::ranges::count(call_counts_, name, &CallCount::command) == 0)
       call_counts_.push_back({name, 1});
@@ -115,7 +115,7 @@ class ScriptCallRecorder {
     return text + monitor_lines_;
   }
 
-  // Parses a result of encode_report(). Calls on_count(Count) for each command's call counts, and
+  // Parses a result of encode_report(). Calls on_count(CallCount) for each command's call counts, and
   // on_call(database, quoted arguments) for each call recorded for MONITOR.
   template <class OnCount, class OnCall>
   static void parse_report(std::string_view report, OnCount on_count, OnCall on_call) {

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/command.hpp - what a command is: an entry of a table, and what its function is given.
+// seshat/kv/command.hpp - the table entry that defines a command, and its function's context.
 //
 //   {.name = "get", .read = &get, .arity = 2, .flags = kReadOnly, .keys = {1, 1, 1}, ...}
 //
 // The entry answers everything that clients ask about a command (COMMAND, COMMAND DOCS, arity
 // errors, which arguments are keys). Its kind decides how the command runs.
 //
-// Each header of commands ends with its table; kv/commands.hpp finds commands by name.
-// server/commands.hpp adds those about the server.
+// Each header in kv/commands/ ends with a table of its commands. kv/commands.hpp finds them by
+// name. server/commands.hpp adds the commands that concern the server instead of keys.
 //
 // Threads: a read function may run on any thread, a write function runs where entries are applied.
 #ifndef SESHAT_KV_COMMAND_HPP
@@ -42,15 +42,14 @@ using Args = std::span<const std::string_view>;  // a command's name, followed b
 
 // ---- What a command's function is given ---------------------------------------------------------
 
-// The value of ReadCall::first_key that matches no argument, for a read without a precomputed hash
-// slot.
+// The value of ReadCall::first_key if no hash slot was precomputed. It matches no argument.
 inline constexpr int kNoKeyPosition = 1 << 30;
 // The minimum work limit, in Lua instructions, for a script that runs as a read. The limit can be
 // high, because reads do not delay writes.
 inline constexpr std::uint64_t kMinReadStepLimit = 250'000'000;
 
 // Lets a read fetch the current time lazily, once it finds a key that can expire. The fields are
-// the arguments of ReplicatedStore::times(). Only the event loop may use this struct.
+// the arguments of ReplicatedStore::read_times(). Only the event loop may use this struct.
 struct LazyReadTimes {
   const ReplicatedStore& store;
   GroupId group;
@@ -70,8 +69,8 @@ struct ReadCall {
   // The limits on reply size and work. Only commands with many keys or values come near them.
   Budget budget = {};
   std::uint32_t database = 0;  // the database that the client has selected
-  // The id that represents `database` in row keys (DatabaseState::database_number). Scans outside
-  // transactions and scripts look up the id on their own.
+  // The storage number of `database` (DatabaseState::number). Scans outside
+  // transactions and scripts look it up on their own.
   std::uint32_t database_number = 0;
   // The seed for commands that choose elements at random. In a log entry, it is the same on every
   // replica. If it is 0, the command picks its own seed.
@@ -83,22 +82,21 @@ struct ReadCall {
   // This node's last access times of keys, for OBJECT IDLETIME. Null when the read runs in a log
   // entry, because all replicas must then give the same reply.
   KeyAccessTimes* key_access_times = nullptr;
-  // Each database's id in row keys, for scripts that call SELECT. Null when the read runs in a log
+  // Each database's storage number, for scripts that call SELECT. Null when the read runs in a log
   // entry.
   const DatabaseStorageNumbers* database_numbers = nullptr;
-  std::string_view permissions = {};   // a script's ACL rules; empty: no restrictions
-  std::uint64_t max_memory_bytes = 0;  // a script's memory limit, as in Operation
-  bool reads_snapshot = false;         // `map` is a snapshot that does not change
-  KeyScope scope = {};                 // the keys that a script may use
-  ScriptCallRecorder* call_recorder =
-      nullptr;  // records the commands that a script calls; may be null
-  // Keys that the shard does not own, which scans skip; may be null.
+  std::string_view permissions = {};            // a script's ACL rules; empty: no restrictions
+  std::uint64_t max_memory_bytes = 0;           // a script's memory limit, as in Operation
+  bool reads_snapshot = false;                  // `map` is a snapshot that does not change
+  KeyScope scope = {};                          // the keys that a script may use
+  ScriptCallRecorder* call_recorder = nullptr;  // may be null
+  // The keys that the shard does not own. Scans skip them. May be null.
   const KeySet* unowned_keys = nullptr;
   // The Seshat release whose behavior the command must follow. It is the newest release, except
   // that a read inside a log entry may follow an older one.
   ClusterVersion cluster_version = ClusterVersion::kNewest;
   // The work limit for a script, in Lua instructions. It does not apply on a thread that must
-  // return quickly (`budget.is_urgent`).
+  // return quickly (`budget.must_finish_quickly`).
   std::uint64_t max_steps = kMinReadStepLimit;
   bool is_nested = false;  // the read runs in a transaction or script
 
@@ -143,7 +141,7 @@ struct WriteCall {
   [[nodiscard]] bool count_work_from_version(ClusterVersion version, std::uint64_t bytes) const {
     return entry == nullptr || entry->keys.count_work_from_version(version, bytes);
   }
-  // Returns whether a blocked client must skip `key`, because it now holds another type than
+  // Returns whether a blocked client must skip `key`, because the key now holds a type other than
   // `type`. As in Redis, the client keeps waiting instead of getting WRONGTYPE.
   [[nodiscard]] bool should_skip_wrong_type(std::string_view key, ValueType type) const {
     const StoredValue* const value = has_waited ? keys->get(key) : nullptr;
@@ -172,7 +170,7 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
   call.reply.error("ERR invalid expire time in '" + std::string(call.name) + "' command");
 }
 
-// Converts `time` to milliseconds since 1970, which may be in the past or negative. On failure,
+// Converts `time` to milliseconds since 1970. The result may be in the past, or even negative. On failure,
 // writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> parse_signed_expiry_ms(
     const WriteCall& call, const ExpireTimeArgument& time) {
@@ -211,9 +209,7 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
 
 // ---- The table ----------------------------------------------------------------------------------
 
-// The RESP2 encoding of a null array. Write commands append it instead of calling null_array(),
-// because they write their replies in RESP3. RESP3 has no null array, but a RESP2 client must still
-// get one.
+// The RESP2 encoding of a null array. Write commands produce RESP3 replies, and RESP3 has no null array. So they append this constant instead of calling null_array(), and a RESP2 client still gets a null array.
 inline constexpr std::string_view kNullArrayReply = "*-1\r\n";
 
 // The size limit for channel names and subscription patterns.
@@ -364,17 +360,16 @@ enum class Resp2Conversion : std::uint8_t {
 //   first, last, step  Keys are at first, first + step, ... last. A negative `last` counts from
 //                      the end.
 //   access             The flags of Redis' key specifications, such as "RW access update".
-//   numkeys_at           The position of numkeys; that many further keys follow it. If `first` is
+//   numkeys_at         The position of numkeys; that many further keys follow it. If `first` is
 //                      0, they are `step` apart.
-//   streams_at         The earliest position of STREAMS. The first half of what follows are keys.
-//   store_at           The earliest position of STORE or STOREDIST, which a key follows.
+//   streams_at         The earliest position of STREAMS. The keys follow it, then as many ids.
+//   store_at           The earliest position of STORE or STOREDIST. One key follows that word.
 struct KeyPositions {
   int first = 0;
   int last = 0;
   int step = 0;
   std::string_view access = {};
   int numkeys_at = 0;
-  // The earliest position of the STREAMS keyword in the arguments; 0: the command has none.
   int streams_at = 0;
   int store_at = 0;
 
@@ -437,14 +432,12 @@ struct Command {
   // The type of log entry that the command uses when it is called without options in database 0.
   OperationType plain_operation = OperationType::kCommand;
   std::span<const Command> subcommands = {};
-  WaitFunction block_timeout =
-      nullptr;  // returns a request's timeout; null if the command never blocks
+  WaitFunction block_timeout = nullptr;               // null if the command never blocks
   ConsumerGroupFunction consumer_group_of = nullptr;  // returns the consumer group of an XREADGROUP
   // Detects BITFIELD requests that only read. They run as the command's "_ro" variant.
   OnlyReadsFunction is_read_only_request = nullptr;
   // How the command's RESP3 reply is converted for RESP2 clients.
   Resp2Conversion resp2 = Resp2Conversion::kUsual;
-  // Which keys or other data the command may access.
   AccessScope access_scope = AccessScope::kKeys;
   // How the replies are combined if several shards execute the command.
   ReplyMergePolicy merge = ReplyMergePolicy::kAllSucceeded;
@@ -579,7 +572,7 @@ void for_each_key(const Command& command, Args args, Visit visit) {
 }
 
 // Updates the last access times of the command's keys in `uses`, which may be null. `number` is the
-// database's internal id (DatabaseState::database_number).
+// database's storage number.
 inline void record_key_accesses(KeyAccessTimes* uses, const Command& command, Args args,
                                 std::uint32_t number) {
   if (uses == nullptr || !uses->is_recording() || command.has_flag(kNoTouch)) return;

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/command_info.hpp - the replies of COMMAND: flags, keys and categories of commands.
 //
-// Each function answers one subcommand from a table. Clients see all commands
-// (server/commands/docs.hpp), scripts only those that they know (kv/script_calls.hpp). Replies have
-// the layout of Redis 7.4.
+// Each function answers one subcommand of COMMAND from the table that its caller passes. Clients
+// get the table of all commands (server/commands/docs.hpp); scripts get a smaller one
+// (kv/script_calls.hpp). Replies have the layout of Redis 7.4.
 //
 // Threads: any.
 #ifndef SESHAT_KV_COMMAND_INFO_HPP

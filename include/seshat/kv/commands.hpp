@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/commands.hpp - finds the commands about keys by their names.
+// seshat/kv/commands.hpp - looks up the commands that access keys, by name.
 //
 //   kv/commands/string.hpp: functions, and their table ─┐
 //   kv/commands/hash.hpp                               ─┼──> index() ──> find({"get", "k"})

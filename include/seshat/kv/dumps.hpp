@@ -1,15 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/dumps.hpp - DUMP and RESTORE: a value as bytes, in the format of Redis.
+// seshat/kv/dumps.hpp - DUMP and RESTORE, which serialize a value in the format of Redis.
 //
-//   a payload   1 byte: the type                            } as in RDB files:
-//               the value                                   } backup/rdb_codec.hpp, backup/rdb_value.hpp
+//   a payload   1 byte: the type       } encoded as in RDB files:
+//               the value              } backup/rdb_codec.hpp, backup/rdb_value.hpp
 //               2 bytes: the version of the RDB format
 //               8 bytes: a CRC-64 of everything before it
 //
-// RESTORE accepts the types that it knows, of any version. Its payload is checked completely before a key
-// changes.
+// RESTORE accepts any RDB version, as long as it knows the value's type. It validates the whole
+// payload before it changes the key.
 //
-// Threads: DUMP runs wherever its map allows it, RESTORE where entries are applied.
+// Threads: DUMP may run on any thread that may use `call.map`; RESTORE runs where log entries are
+//          applied.
 #ifndef SESHAT_KV_DUMPS_HPP
 #define SESHAT_KV_DUMPS_HPP
 
@@ -302,9 +303,7 @@ class PayloadReader {
 
 // Returns whether the payload holds one complete value whose elements have allowed sizes.
 //
-// Three bytes of a compressed string may expand to 264. So the total size of the elements is
-// limited, too, to about the memory limit of a log entry (KeyValueStateMachine). Otherwise an 8 MB
-// payload could take a second here and 700 MB of memory on every node.
+// Three compressed bytes may expand to 264, so an 8 MB payload could take a second to check and 700 MB of memory on every node. To prevent that, the total size of the elements is also limited, to about the memory limit of a log entry (KeyValueStateMachine).
 inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::uint64_t version,
                              std::uint64_t max_value_size_bytes) {
   constexpr std::uint64_t kBaseSizeLimitBytes = 64ULL << 20;
@@ -333,9 +332,7 @@ inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::
          longest_bytes <= max_value_size_bytes;
 }
 
-// Returns the work limit for validating a RESTORE payload. A payload is validated twice. The first
-// validation checks the arguments, and must accept the payload if it reaches this limit. The second
-// runs when the command is applied, and its work is counted.
+// Returns the work limit for validating a RESTORE payload. A payload is validated twice: when the arguments are checked, and when the command is applied. If the first validation reaches the limit, it gives up and lets the payload pass. The second is charged to the log entry.
 [[nodiscard]] inline std::uint64_t validation_work_limit(const WriteCall& call) {
   constexpr std::uint64_t kMaxWorkOnEventLoopBytes = 50'000;
   if (call.entry == nullptr) return call.is_urgent ? kMaxWorkOnEventLoopBytes : Budget::kUnlimited;
@@ -533,7 +530,7 @@ inline void restore_expiring_hash(WriteCall& call, backup::RdbElementReader& fie
 // SESHAT.XRESTORE key part ...
 // Adds backed-up parts of a stream, such as entries and consumer groups (backup/record.hpp), to the
 // stream at `key`. Parts that conflict with the stream are ignored, so they can safely be sent
-// twice. The command exists because no Redis command can make a deleted entry pending.
+// twice. This command is needed because a deleted entry may still be pending in a group, and no Redis command can restore that pending record.
 inline void xrestore(WriteCall& call) {
   // The cost of each argument in a stream part. It counts towards the log entry's work limit.
   constexpr std::uint64_t kWorkPerArgument = 20;

@@ -1,23 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/expiry.hpp - finds expired keys, so that their rows are removed.
 //
-//   leader, when the next key expires:  scan the expiry index ──> keys ──> entry that removes them
-//                                                             └─> when the following key expires
+//   a key is due ──> the leader scans the expiry index ─┬─> expired keys ──> removal log entries
+//                                                       └─> the time at which the next key is due
 //
-// The index has two parts, each sorted by time: one for the rows of number 0, and one for all
-// others (kv/keyspace.hpp). So the next key to expire, in any database, is the first row of one
-// part.
+// The index has two parts, each sorted by time: one for the database whose internal number is 0,
+// and one for all other databases (kv/keyspace.hpp). So the next key to expire is the first row of
+// one of the parts.
 //
-// Each scan continues at the row where the last one has ended, so it does not step over the tombstones
-// of earlier ones. The state machine reports rows that were added before that place.
+// Removed index rows leave tombstones. To avoid reading them, each scan starts where the previous
+// scan ended. If a write adds a row before that position, the next round starts further back.
 //
-// A round removes all keys that have expired when it begins. Rounds begin at least kRoundIntervalMs apart,
-// because each writes the applied state to disk first. The scans of a round follow each other at once.
-// They grow with the rate at which clients set expiry times, so removal keeps up with any rate.
+// A round is a series of back-to-back scans that removes all keys that had expired when it began.
+// Each round first writes the applied state to disk, so rounds start kRoundIntervalMs or more
+// apart. The faster clients set expiry times, the more keys each scan takes, so removal keeps up.
 //
-// Reads never return expired keys, whether their rows exist or not (kv/keyspace.hpp). The entry
-// names the keys, and each replica removes those that have expired by the time of its state. Its
-// arguments are pairs of DatabaseState::database_number and a key.
+// Reads never return an expired key, even if its row still exists (kv/keyspace.hpp). A removal
+// entry lists pairs of a DatabaseState::database_number and a key. Each replica removes a listed
+// key only if the key has expired according to the state machine's clock.
 //
 // Threads: the event loop; find_expired_keys() runs on the pool.
 #ifndef SESHAT_KV_EXPIRY_HPP
@@ -80,9 +80,12 @@ struct ExpiredKeys {
 
 // Decides when the leader scans the expiry index, and tracks the entries that remove the keys.
 //
-//   kIdle ── begin() ──> kScanning ── on_scan_result() ──> kRemoving ── all entries have ended ──> kIdle
-//                            ^                        │ the round has more keys
-//                            └── begin() ── kHasMore <┘
+//   kIdle ── begin_scan_if_due() ──> kScanning ── on_scan_result() ──> kRemoving ──> kIdle
+//                                      ^                                       │
+//                                      └── begin_scan_if_due() ── kHasMore <───┘
+//
+// kRemoving ends when all removal entries have completed. kHasMore follows if the round has more
+// keys to remove.
 class ExpiryScheduler final : public Waiter {
  public:
   // Records that log entries have added `rows` rows to the expiry index, the earliest of which
@@ -126,7 +129,7 @@ class ExpiryScheduler final : public Waiter {
     was_removal_slow_ = false;
     if (entries_in_flight_ == 0) end_scan();
   }
-  // Returns whether more expired keys remain, so that begin() should be called at once.
+  // Returns whether more expired keys remain, so that begin_scan_if_due() should be called at once.
   [[nodiscard]] bool has_more_expired_keys() const { return state_ == State::kHasMore; }
   // Returns how many expired keys were removed by entries that this node proposed.
   [[nodiscard]] std::uint64_t removed_key_count() const { return removed_key_count_; }
@@ -167,8 +170,7 @@ class ExpiryScheduler final : public Waiter {
   State state_ = State::kIdle;
   ExpiryScan scan_;
   std::uint64_t next_round_at_ms_ = 0;
-  std::uint64_t earliest_added_expiry_ms_ =
-      Keyspace::kNeverExpires;          // earliest expiry time added during this round of scans
+  std::uint64_t earliest_added_expiry_ms_ = Keyspace::kNeverExpires;  // since the round began
   std::uint64_t added_index_rows_ = 0;  // index rows added since the scan began
   std::uint64_t removed_key_count_ = 0;
 
@@ -176,9 +178,7 @@ class ExpiryScheduler final : public Waiter {
   // keys has progressed.
   std::uint64_t next_expiry_ms_ = 0;
   ExpiryCursor scan_end_;
-  // The number of proposed log entries that remove expired keys and have not completed yet.
   std::size_t entries_in_flight_ = 0;
-  // The number of expired keys that the last scan found and that are not removed yet.
   std::size_t keys_left_to_remove_ = 0;
   bool was_removal_slow_ = false;
 };
@@ -191,7 +191,7 @@ namespace expiry_detail {
 inline constexpr std::size_t kMaxSkippedRows = 1024;
 
 // Adds the expired keys in one part of the expiry index to `found`. Part 0 covers the database with
-// the internal id 0, and part 1 covers all others. Skips the slots and databases in `absent`, which
+// the internal number 0, and part 1 covers all others. Skips the slots and databases in `absent`, which
 // this shard does not own.
 inline Lookup scan_index_part(std::size_t part, const OrderedMap& map, const ExpiryScan& scan,
                               const MachineState& state, const KeySet& absent, ExpiredKeys& found) {

@@ -1,16 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/function_store.hpp - the libraries of FUNCTION LOAD, as rows of the replicated data.
 //
-//   61                      the libraries, sorted by name. For each: name, SHA-1, number of
-//                           functions; for each function: name, flags, 0 or 1 and the description
-//   61  SHA-1 (20 bytes)    the code of a library
+//   row key (hex)           value
+//   61                      the list of libraries, sorted by name
+//                             each library:  name, SHA-1, number of functions, the functions
+//                             each function: name, flags, then either 0, or 1 and a description
+//   61  SHA-1 (20 bytes)    the code of one library
 //
-// Numbers are varints, and a text comes after its size. The rows are replicated like keys, so
+// Numbers are varints, and strings are length-prefixed. The rows are replicated like keys, so
 // functions survive elections and restarts. FLUSHALL keeps them.
 //
-// A row of code never changes: a changed library has another SHA-1.
+// A code row never changes, because changed code has a different SHA-1 and thus a different row.
 //
-// Threads: those of the map.
+// Threads: any thread that may use the OrderedMap or Batch that is passed in.
 #ifndef SESHAT_KV_FUNCTION_STORE_HPP
 #define SESHAT_KV_FUNCTION_STORE_HPP
 
@@ -81,7 +83,6 @@ class LibraryListReader {
   }
 
  private:
-  // Marks the input as damaged, and discards its unread bytes.
   void mark_damaged() {
     is_damaged_ = true;
     unread_bytes_ = {};
@@ -217,9 +218,8 @@ class FunctionStore {
   Batch& batch_;
   bool has_read_failed_ = false;
   std::vector<FunctionLibrary> libraries_;
-  std::vector<std::string> obsolete_code_sha1s_;  // SHA-1s of code that is not needed any more
-  std::vector<std::pair<std::string, std::string>>
-      added_code_;  // SHA-1 and code of each new library
+  std::vector<std::string> obsolete_code_sha1s_;
+  std::vector<std::pair<std::string, std::string>> added_code_;  // (SHA-1, code)
 };
 
 inline bool FunctionStore::save() {

@@ -1,15 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/key_events.hpp - keyspace notifications: names what log entries do to keys, as Redis
-// does. It also collects the messages that scripts publish.
+// seshat/kv/key_events.hpp - collects keyspace notifications and the messages that scripts publish.
 //
 //   SET k v EX 10 ──> Keyspace::put() ──> KeyEvents: "set" k, "expire" k
-//   take_all() ──> visit_notifications() ──> __keyspace@0__:k  "set"
-//                                        __keyevent@0__:set  "k"
+//   take_all() ──> visit_notifications() ──> __keyspace@0__:k    "set"
+//                                            __keyevent@0__:set  "k"
 //
-// Each node reports what it applies to its own subscribers. So the message of a script reaches the
-// subscribers of all nodes, and no node sends it to another one.
+// Events have the same names as in Redis. Each node that applies a log entry notifies its own
+// subscribers. A script's message therefore reaches them without being forwarded between nodes.
 //
-// Cost:    none while notify-keyspace-events is empty, except for one comparison for each change.
+// Cost:    one comparison for each change while notify-keyspace-events is empty.
 // Threads: the thread that applies entries. set_enabled_classes() may be called on any thread.
 #ifndef SESHAT_KV_KEY_EVENTS_HPP
 #define SESHAT_KV_KEY_EVENTS_HPP
@@ -226,7 +225,6 @@ class KeyEvents {
   void on_key_written(std::uint32_t database, std::string_view key, bool is_new,
                       ExpiryChange expiry);
   void on_key_removed(std::uint32_t database, std::string_view key);
-  // Records the "expired" event for `key`.
   void on_key_expired(std::uint32_t database, std::string_view key) {
     add(kExpiredEvents, "expired", database, key);
   }
@@ -275,10 +273,8 @@ class KeyEvents {
   bool has_published_message_ = false;
   // The event names of the running command
   EventNames event_names_{};
-  std::string
-      unlisted_command_name_;  // the command's name in lower case, if kEventNamesByCommand does not list it
-  EventNames
-      source_key_event_names_{};  // event names for the source key of LMOVE, SMOVE and the like
+  std::string unlisted_command_name_;    // lower case; for commands not in kEventNamesByCommand
+  EventNames source_key_event_names_{};  // for LMOVE, SMOVE and the like
   std::string_view source_key_;
   std::vector<KeyEvent> events_;
 };
@@ -367,8 +363,7 @@ inline void KeyEvents::set_element_move_events(Args args, std::string_view taken
   }
 }
 
-// Sets the event names that depend on the command's arguments. The arguments may be invalid, apart
-// from their number. That is harmless, because an invalid command causes no events.
+// Sets the event names that depend on the command's arguments. Only the argument count has been checked, so the arguments may be invalid. That is harmless, because an invalid command causes no events.
 inline void KeyEvents::set_names_from_arguments(Args args) {
   const auto is = [&](std::string_view name) { return event_names_.command == name; };
   const auto is_left = [](std::string_view arg) { return equals_ignoring_case(arg, "left"); };

@@ -1,12 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/key_scope.hpp - what a command, transaction or script may use in a cluster with many
-// shards.
+// seshat/kv/key_scope.hpp - which keys a request may access in a cluster with several shards.
 //
-//   database 0       the keys of one slot for each command; MSET and the like may have any keys
-//   other databases  all keys of this database
+//   database 0       a command's keys must share one slot, except for MSET and similar commands
+//   other databases  any keys of the same database may be used together
 //
-// The rules do not depend on which shard has a slot or a database. Scripts can store these errors,
-// so their texts must be the same on every replica.
+// The rules do not depend on which shard owns a slot or a database. A script can catch one of the
+// errors below and store its text in a key, so the texts must be the same on every replica.
 //
 // Threads: any.
 #ifndef SESHAT_KV_KEY_SCOPE_HPP

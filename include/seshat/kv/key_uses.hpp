@@ -1,14 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/key_uses.hpp - when this node last saw a key used, for OBJECT IDLETIME.
+// seshat/kv/key_uses.hpp - the last access times of keys on this node, for OBJECT IDLETIME.
 //
-//   reads, log entries ──> record_access(key) ──> a table of times: the hash of the key gives the place
-//   OBJECT IDLETIME    ──> idle_seconds(key)
+//   reads, log entries ──> record_access(key) ──> stores the time in the key's hash bucket
+//   OBJECT IDLETIME    ──> idle_seconds(key)  ──> reads that bucket
 //
-// Most nodes never need this, so a node records nothing until its first OBJECT IDLETIME. Keys with
-// the same place share a time, so the result may be less than the idle time of a key, but never
-// more.
+// Most nodes never need this, so a node records nothing until its first OBJECT IDLETIME. Keys in
+// the same bucket share one time, so the reported idle time may be too short, but never too long.
 //
-// Memory:  4 MB, from the first OBJECT IDLETIME on.
+// Memory:  4 MB, allocated by the first OBJECT IDLETIME.
 // Threads: any.
 #ifndef SESHAT_KV_KEY_USES_HPP
 #define SESHAT_KV_KEY_USES_HPP

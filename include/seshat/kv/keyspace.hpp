@@ -4,12 +4,12 @@
 //   Batch, MachineState ──> Keyspace: get, put, erase; updates counts and expiry index
 //
 // Rows:    see format/row_keys.hpp.
-// Time:    the time of a state machine is the highest timestamp of the entries that it has applied.
-//          It is the same on every replica at the same index, and never goes back. A key that has
-//          expired by this time is absent, and a later entry removes its rows.
+// Time:    the state machine's clock is the highest timestamp of all applied log entries. At a
+//          given log index, the clock is the same on every replica. It never goes back. A key that
+//          has expired by this clock counts as absent, and a later entry removes its rows.
 //
-// Threads: a Keyspace belongs to the thread that applies entries. Reads may run wherever their map
-//          allows it.
+// Threads: a Keyspace belongs to the thread that applies entries. read_watch_token() may run on any
+//          thread that may use its `map` argument.
 #ifndef SESHAT_KV_KEYSPACE_HPP
 #define SESHAT_KV_KEYSPACE_HPP
 
@@ -179,7 +179,7 @@ class Keyspace {
   // flush. Returns false if no database has this number any more.
   [[nodiscard]] bool select_by_number(std::uint32_t number);
   [[nodiscard]] std::uint32_t selected_database() const { return selected_database_; }
-  // Returns the id that identifies the selected database in row keys.
+  // Returns the selected database's internal number, which its row keys contain.
   [[nodiscard]] std::uint32_t database_number() const { return database_number_; }
   // Returns the number of keys in the selected database.
   [[nodiscard]] std::uint64_t key_count() const {
@@ -263,10 +263,9 @@ class Keyspace {
   // Returns access to the rows that is not charged to the entry's budget.
   [[nodiscard]] Batch& unlimited_rows() { return unlimited_rows_; }
   void attach_observer(KeyObserver& observer) { key_observer_ = &observer; }
-  // Sets the tag that new collection ids contain. Collections keep their ids when they move, so a
-  // shard that has received keys uses its group id as the tag, to keep the ids unique.
+  // Sets the tag that new collection ids contain. A collection keeps its id when it moves to another shard, so the id could clash with one created there. A shard that has received keys avoids this by using its group id as the tag.
   void set_collection_id_tag(std::uint64_t tag) { collection_id_tag_ = tag; }
-  // Seeds the random numbers with a log index, so that all replicas draw the same numbers.
+  // Seeds next_random() with a log index, so that all replicas draw the same numbers.
   void seed_random_from(Index entry) { random_seed_ = entry.value; }
   // Makes the next scan for expired keys start no later than the expiry time `at_ms`.
   void schedule_expiry_scan(std::uint64_t at_ms) {
@@ -324,11 +323,10 @@ class Keyspace {
   // ---- For subscribers (kv/key_events.hpp)
   // Sets where to report keyspace events and the messages that scripts publish.
   void attach_observer(KeyEvents& events) { key_events_ = &events; }
-  // Returns whether keyspace notifications are on.
   [[nodiscard]] bool are_key_events_on() const {
     return key_events_ != nullptr && key_events_->are_notifications_on();
   }
-  // Chooses the event names for the command that is about to run; see KeyEvents::begin_command_events().
+  // Chooses the event names for the command that is about to run; see KeyEvents::begin_command().
   void begin_command_events(std::span<const std::string_view> args) {
     if (are_key_events_on()) key_events_->begin_command(args);
   }
@@ -358,7 +356,7 @@ class Keyspace {
   [[nodiscard]] bool is_loaded_key_expired() const {
     return loaded_row_exists_ && has_expired(loaded_value_, expiry_cutoff_ms());
   }
-  // Updates the expiry index and the count of expiring keys when the current key (see load_key())
+  // Updates the expiry index and the count of expiring keys when the loaded key (see load_key())
   // changes. `next` is the key's new value, or null if the key is being removed.
   void update_expiry_index(const StoredValue* next);
   // Reports the keyspace events for the expiry of the loaded key, or of all its hash fields.
@@ -368,14 +366,14 @@ class Keyspace {
   // Whether erase() also deletes the pages of the key's value. A rename keeps them.
   enum class PageHandling : std::uint8_t { kDrop, kKeep };
   bool erase(std::string_view key, PageHandling pages);
-  // Schedules the pages of the current key's old value for deletion, unless the new value `next`
+  // Schedules the pages of the loaded key's old value for deletion, unless the new value `next`
   // still uses them.
   void drop_pages(const StoredValue& next);
   // Reports the loaded key's new value to blocked clients. If the key was removed, pass kString as
   // `type`, because no client blocks on a string.
   void report_to_blocked_clients(ValueType type, std::string_view data);
   // Subtracts the loaded value's size from written_bytes() if the current log entry wrote that
-  // value. So a value that the entry overwrites again is not counted.
+  // value. If an entry writes a key several times, only the last value counts.
   void subtract_overwritten_bytes() {
     if (loaded_row_exists_ && loaded_value_.mod_index == entry_index_)
       written_value_bytes_ -= loaded_value_.data.size();
@@ -404,7 +402,6 @@ class Keyspace {
   std::string& loaded_key_;
   // The storage row key under which the value of `loaded_key_` is stored.
   std::string& loaded_row_key_;
-  // The buffer for the encoded row of the loaded key.
   std::string& loaded_row_;
   // A reusable buffer for row keys of the expiry index.
   std::string& expiry_key_buffer_;
@@ -419,14 +416,12 @@ class Keyspace {
   // The high bits of new collection ids, which keep the ids unique across shards.
   std::uint64_t collection_id_tag_ = 0;
   KeyObserver* key_observer_ = nullptr;
-  // The selected database: its index for SELECT, and its internal number, which row keys contain
+  // The selected database's index for SELECT, and its internal number for row keys.
   std::uint32_t selected_database_ = 0;
   std::uint32_t database_number_;
-  ReadyKeyReports* ready_key_reports_ =
-      nullptr;  // wakes blocked clients; null until a client blocks on a key
+  ReadyKeyReports* ready_key_reports_ = nullptr;  // null until a client blocks on a key
   ChangedKeys* changed_keys_ = nullptr;
-  KeyAccessTimes* key_access_times_ =
-      nullptr;  // access times of keys; null until the first OBJECT IDLETIME
+  KeyAccessTimes* key_access_times_ = nullptr;  // null until the first OBJECT IDLETIME
   ScriptCallRecorder* called_commands_ = nullptr;
   std::optional<Outcome::Limit> exceeded_limit_;
   bool is_import_batch_ = false;
@@ -553,8 +548,7 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   if (expires_at_ms && *expires_at_ms <= expiry_cutoff_ms()) {
     (void)erase(key);
     record_key_creation();
-    record_key_removal(
-        entry_index_);  // the key existed for a moment, which WATCH of an absent key must notice
+    record_key_removal(entry_index_);  // WATCH must notice that the key briefly existed
     return;
   }
   load_key(key);
@@ -664,7 +658,7 @@ inline void Keyspace::drop_pages(const StoredValue& next) {
     drop(field_expiry_times(loaded_value_).sorted_set, field_expiry_times(next).sorted_set);
 }
 
-// Reports how many clients that are blocked on the current key (`loaded_key_`) can now be served. Removing
+// Reports how many clients that are blocked on the loaded key can now be served. Removing
 // a stream wakes all its blocked clients, because clients that wait in its consumer groups must get
 // an error.
 inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view data) {

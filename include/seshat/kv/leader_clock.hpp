@@ -2,11 +2,11 @@
 // seshat/kv/leader_clock.hpp - the timestamps that a leader gives to its entries.
 //
 //   timestamp = wall time at the beginning of the term + monotonic time since then,
-//               but never before a timestamp that was applied
+//               but never less than the highest applied timestamp
 //
-// So it has no effect if the system clock is set while a node leads, and the time of the state,
-// which is the highest applied timestamp, never goes back. If the clock of a new leader is ahead,
-// the time jumps ahead; if it is behind, the time continues from the last timestamp.
+// Setting the system clock during a term therefore has no effect, and timestamps never go back.
+// If a new leader's wall clock is ahead, the timestamps jump forward. If its wall clock is behind,
+// they continue from the highest applied timestamp.
 //
 // Threads: one at a time.
 #ifndef SESHAT_KV_LEADER_CLOCK_HPP

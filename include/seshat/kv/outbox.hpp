@@ -1,16 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/outbox.hpp - executes the commands of seshat.at_commit() exactly once.
 //
-// A committed SQL transaction leaves its commands in a table. The SQL leader gives some rows a batch
-// number, commits that, and sends them to the shards of their keys (sql/postgres/outbox_delivery.hpp). After a
-// crash, the next leader sends them again, and an old leader's request may arrive at any time.
+// A committed SQL transaction leaves its Redis commands in an outbox table, one command per row.
+// The SQL leader groups rows into a numbered batch and commits the grouping. It then sends each
+// command to the shard that owns its keys (sql/postgres/outbox_delivery.hpp). A command may arrive
+// twice: a new leader resends the batch after a crash, and an old leader's request may be delayed.
 //
-// Batch numbers rise, and so do the ids of the rows within a batch. So each slot or database needs
-// only one mark for each table: the last row that it has executed. The mark moves with the keys. It
-// also has the errors of its batch, for a leader that repeats it.
+// Batch numbers increase, and so do the row ids within a batch. To detect duplicates, each slot or
+// database therefore stores only the last row that it has executed from each outbox table. This
+// DeliveryProgress moves between shards with the keys. It also holds the errors of the last batch,
+// so that a leader that resends the batch still learns of them.
 //
-//   row:        78  unit (2 bytes)  source  ──>  batch (8 bytes)  id (8 bytes)  "id error\n" ...
-//   arguments:  source  batch  { id  database  count  word... }...
+//   progress row, key:    78  slot or database (2 bytes)  source table
+//   progress row, value:  batch number (8 bytes)  row id (8 bytes)  "id error\n" ...
+//   log entry arguments:  source table  batch number  { row id  database  count  argument... }...
 //
 // Threads: none inside.
 #ifndef SESHAT_KV_OUTBOX_HPP
@@ -77,7 +80,6 @@ struct CommandBatch {
     std::span<const std::string_view> args;
   };
   std::string_view source_table;  // identifies the outbox table
-  // The sequence number of the batch.
   std::uint64_t batch_number = 0;
   std::vector<Row> rows;
 };
@@ -100,11 +102,10 @@ struct CommandBatch {
   return record;
 }
 
-// Records how far a slot or database has executed the outbox (the Redis commands that SQL
-// transactions run at commit): the last executed row, and the errors of that row's batch.
+// The last outbox row that a slot or database has executed, and the errors of that row's batch.
 class DeliveryProgress {
  public:
-  // Decodes a stored progress marker. An empty `row` means that nothing was executed yet.
+  // Decodes the result of serialize(). An empty `row` means that nothing was executed yet.
   explicit DeliveryProgress(std::string_view row = {}) {
     if (row.size() < 16) return;
     last_batch_ = read_big_endian(row.substr(0, 8));
@@ -121,7 +122,7 @@ class DeliveryProgress {
     last_row_id_ = id;
     return true;
   }
-  // Records the RESP reply to the row that try_advance_to() has just accepted, if the reply is an error.
+  // If the RESP `reply` is an error, stores it for the row that try_advance_to() last accepted.
   void record_if_error(std::string_view reply) {
     constexpr std::size_t kMaxErrorBytes = 200;
     if (!reply.starts_with('-')) return;
@@ -152,7 +153,7 @@ class DeliveryProgress {
   std::string last_batch_errors_;
 };
 
-// Parses the result of Mark::errors_of_batch() into a map from row id to error text.
+// Parses the result of DeliveryProgress::errors_of_batch() into a map from row id to error text.
 [[nodiscard]] inline std::map<std::uint64_t, std::string> parse_errors_by_row_id(
     std::string_view errors) {
   std::map<std::uint64_t, std::string> found;

@@ -1,16 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/permissions.hpp - decides whether a user may run a request.
 //
-//   selectors of a User, table of commands ──> Permissions ──> check(GET, [get, a]): kNone
-//                                                              check(SET, [set, a, 1]): kCommand
-//                                                              check(GET, [get, b]): kKey, argument 1
+//   a user's ACL selectors ─┬─> Permissions ──> check(GET, [get, a]):    kNone (allowed)
+//   the command table ──────┘                   check(SET, [set, a, 1]): kCommand
+//                                               check(GET, [get, b]):    kKey, argument 1
 //
-// A user who may do everything has no Permissions at all, so that checks cost nothing
-// (server/users.hpp).
+// An unrestricted user has no Permissions object, so checks cost nothing (server/users.hpp).
 //
-// Each redis.call() of a script needs the permissions of the client that sent the script. The
-// client's node writes them into the log entry, as Permissions::rules_text(). So every replica decides the
-// same, even if the permissions of the user change before the entry is applied.
+// Each redis.call() in a script is checked against the permissions of the client that sent the
+// script. The client's node copies Permissions::rules_text() into the log entry. All replicas thus
+// decide alike, even if the user's permissions change before the entry is applied.
 //
 // Threads: any; nothing changes after the constructor.
 #ifndef SESHAT_KV_PERMISSIONS_HPP
@@ -38,8 +37,7 @@ namespace seshat {
 
 // ACL categories are derived from the command table, so a new command needs no extra listing.
 //
-// Log entries can name a category, so all replicas must agree on its commands: a command may change
-// its categories only with the cluster version.
+// The ACL rules in a log entry can name a category, so all replicas must agree on which commands are in each category. Changing a command's categories therefore needs a new cluster version.
 
 // All ACL categories, in the order in which ACL CAT lists them.
 inline constexpr auto kAclCategories = std::to_array<std::string_view>(
@@ -119,7 +117,6 @@ inline constexpr auto kAdminCommands = std::to_array<std::string_view>({"lastsav
 // The reason why ACL rules deny a request, if they do. Later enumerators are more specific.
 enum class DenialReason : std::uint8_t { kNone, kCommand, kKey, kChannel };
 
-// The result of an ACL check.
 struct AclCheckResult {
   DenialReason denial = DenialReason::kNone;
   std::size_t argument_index = 0;  // position of the denied key or channel in the request
@@ -536,7 +533,7 @@ class ScriptPermissions {
 [[nodiscard]] inline const ScriptPermissions* cached_script_permissions(
     std::string_view permissions, CommandTable commands) {
   thread_local std::string text;
-  // The command table for which the cached user `last` was built.
+  // The command table for which `last` was built.
   thread_local const Command* table = nullptr;
   thread_local std::optional<ScriptPermissions> last;
   if (permissions.empty()) return nullptr;

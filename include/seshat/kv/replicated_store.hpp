@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/replicated_store.hpp - the interface through which commands access the replicated keys.
+// seshat/kv/replicated_store.hpp - the interface between commands and the replicated keys.
 //
-//   propose() ──> log entry ──> applied by every replica ──> Waiter::done(outcome)
-//   read()    ──> this node may serve the read           ──> Waiter::can_read_now(): look at cached_rows()
+//   propose() ──> log entry ──> applied by every replica    ──> Waiter::on_done(outcome)
+//   notify_when_readable() ──> this node may serve the read ──> Waiter::on_readable()
+//                                                               └─> the caller reads cached_rows()
 //
-// node/client_store.hpp implements this interface over Raft and RocksDB; tests implement it in memory.
+// node/client_store.hpp implements the interface over Raft and RocksDB; tests do so in memory.
 //
 // Threads: the event loop, unless a function says otherwise.
 #ifndef SESHAT_KV_REPLICATED_STORE_HPP
@@ -87,7 +88,6 @@ class KeyChangeReports {
   // Returns and clears the collected changed keys. While this node is partitioned or lags far
   // behind, the result repeatedly says that any key may have changed.
   [[nodiscard]] virtual ChangedKeys take_changed_keys(GroupId group) = 0;
-  // Stops collecting changed keys.
   virtual void stop_tracking_changed_keys(GroupId group) = 0;
 };
 
@@ -101,7 +101,7 @@ class BackupSource {
   // Passes the next records (backup/record.hpp) to `done`, or an empty string at the end.
   virtual void read_next_records(std::uint64_t id,
                                  const std::function<void(Result<std::string>)>& done) = 0;
-  // Lets read() return the ACL users, too. Call it before the first read().
+  // Adds the ACL users to the backup. Must be called before the first read_next_records().
   virtual void include_users(std::uint64_t id) = 0;
   // Ends the backup `id`, and releases its snapshots.
   virtual void end_backup(std::uint64_t id) = 0;
@@ -126,7 +126,7 @@ class ReplicatedStore {
   // use read_remotely().
   [[nodiscard]] virtual std::uint64_t replica_generation(GroupId group) const = 0;
   // Runs a read on the group's leader. `body` is the encoded request for the leader's RemoteReader,
-  // and waiter.done() gets the reply.
+  // and waiter.on_done() gets the reply.
   virtual void read_remotely(GroupId group, WriteTicket after, std::string body,
                              Waiter& waiter) = 0;
   // Returns whether requests wait for this group to elect a leader (LocalNode::check_pending_elections).
@@ -139,10 +139,9 @@ class ReplicatedStore {
                                    Waiter& waiter) = 0;
   // Returns the two-phase commit entry that reads must wait for after propose_multi_shard().
   [[nodiscard]] virtual WriteTicket last_commit_step(GroupId group) const = 0;
-  // Returns the shard's guard: the record of which keys it owns and which of them are locked.
+  // Returns which keys the shard owns, and which of them are locked.
   [[nodiscard]] virtual const PublishedAccessState& access_state(GroupId group) const = 0;
-  // Runs `work` when the shard map changes, when the group's leader, key locks or key ownership
-  // change, or at the next tick.
+  // Runs `work` after the next change to the shard map, or to the group's leader, key locks or key ownership. If nothing changes, `work` runs at the next tick.
   virtual void run_on_shard_change(GroupId group, std::function<void()> work) = 0;
   // Returns the slots that have recently moved to another shard. Redis Cluster clients may still
   // believe that this node is their master.

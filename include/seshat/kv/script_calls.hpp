@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/script_calls.hpp - the commands that scripts know, and those of them that need no keys.
+// seshat/kv/script_calls.hpp - lists the commands that scripts may call, and runs the keyless ones.
 //
-//   kv::commands()   GET, SET, ...                          ─┬─> commands_for_scripts()
+//   kv::commands()     GET, SET, ...                          ─┬─> commands_for_scripts()
 //   kKeylessCommands   PING, ECHO, COMMAND, TIME, SELECT, ... ─┘
 //
-// Every replica runs a script, so a command may only return what is the same on all of them. The
-// server has its own entries for kKeylessCommands; a test compares them.
+// Every replica runs the script, so each command must give the same reply on all replicas. The
+// server's command table also describes the keyless commands; a test checks that both tables agree.
 //
 // Threads: any.
 #ifndef SESHAT_KV_SCRIPT_CALLS_HPP

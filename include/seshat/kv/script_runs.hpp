@@ -1,25 +1,27 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/script_runs.hpp - runs a script: as a read, or for a log entry.
 //
-//   EVAL, EVAL_RO ──> run_script_as_read() ──> kFound:       the reply was appended
-//                              ├─> kNotInMemory: it needs the disk, or longer; try another thread
-//                              └─> kAbsent:      it wants to write; propose a log entry
+//   EVAL, EVAL_RO ──> run_script_as_read()
+//                       ├─> kFound:       the reply was appended
+//                       ├─> kNotInMemory: needs the disk or more time; retry on another thread
+//                       └─> kAbsent:      the script wants to write; propose a log entry
 //
-//   log entry ──> run_script_for_entry() ──> script::Interpreter ──> redis.call() ──> LogEntryCallHandler
-//                                                             kv::apply_command() <──┘
+//   log entry ──> run_script_for_entry() ──> script::Interpreter ──> redis.call()
+//                         kv::apply_command() <── LogEntryCallHandler <──┘
 //
-// The first command that writes ends a read, and the interpreter remembers that the script writes.
+// A script that runs as a read is stopped at its first write command. The interpreter remembers
+// this, so that later runs of the script can go straight to the log.
 //
-// Every replica runs the script of an entry, and gets the same result (script/interpreter.hpp). After
-// an error, the earlier writes of a script stay, as in Redis. A script that exceeds a limit changes
-// nothing. While an entry is applied on the event loop, its scripts may take only about a
-// millisecond. If one needs more, the entry is applied again on a thread that may take long.
+// Every replica runs a log entry's script and gets the same result (script/interpreter.hpp). If a
+// script raises an error, its earlier writes stay, as in Redis. If it exceeds a limit, they are
+// undone. On the event loop, an entry's scripts may take only about a millisecond. If they need
+// more, the entry is applied again on another thread.
 //
-// Guarantees: A read sees all data as it was at one moment. Another thread may apply entries while
-//             the script runs, so at its end, all rows that it has read are read again together and
-//             compared.
-// Threads:    any. Each thread that runs scripts has an interpreter of its own. A read on the event
-//             loop takes about a millisecond at most.
+// Guarantees: A read sees all data as it was at one moment, although another thread may be applying
+//             entries. When the script ends, the rows that it read are read again in one step. If
+//             any has changed, the script runs again.
+// Threads:    any. Each thread that runs scripts has its own interpreter. A read on the event loop
+//             is limited to kMaxEventLoopSteps.
 #ifndef SESHAT_KV_SCRIPT_RUNS_HPP
 #define SESHAT_KV_SCRIPT_RUNS_HPP
 
@@ -323,9 +325,7 @@ class BudgetedCallHandler : public script::ScriptHost {
 
 // ---- Log entries --------------------------------------------------------------------------------
 
-// Returns how many steps (Lua instructions) a script may run without calling a command. The log
-// entry's work limit must allow for slow commands. This limit can be lower, so that an endless loop
-// of pure Lua ends sooner.
+// Returns how many steps (Lua instructions) a script may run without calling a command. The log entry's work limit has to be high, because commands can be slow. The limit returned here can be lower, so that an endless loop of pure Lua ends sooner.
 [[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keys) {
   if (keys.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
   return std::max(Operation::kDefaultMaxSteps,
@@ -623,7 +623,6 @@ class ReadCallHandler final : public BudgetedCallHandler<const OrderedMap> {
   const BudgetedMap& map_;
   const bool is_read_only_;
   std::uint32_t selected_database_;
-  // Why a command has stopped the script; kFound if none has. See stop_reason().
   Lookup stop_reason_ = Lookup::kFound;
 };
 

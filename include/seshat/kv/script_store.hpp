@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/script_store.hpp - the scripts that EVALSHA finds, as rows of the replicated data.
 //
+//   row key (hex)          value
 //   60  SHA-1 (20 bytes)   the body of a script
-//   60 00                  the SHA-1s of all scripts that came with EVAL, oldest first
-//   60 01                  the same for SCRIPT LOAD
+//   60 00                  the SHA-1s of the scripts stored by EVAL, oldest first
+//   60 01                  the SHA-1s of the scripts stored by SCRIPT LOAD
 //
-// So a script is found after elections and restarts. Every EVAL remembers its script; of these,
-// only the last kMaxEvalScripts are kept. Scripts of SCRIPT LOAD stay until SCRIPT FLUSH.
+// The rows are replicated, so scripts survive elections and restarts. EVAL keeps only its newest
+// kMaxEvalScripts scripts. Scripts from SCRIPT LOAD stay until SCRIPT FLUSH.
 //
-// Threads: those of the map.
+// Threads: any thread that may use the OrderedMap or Batch that is passed in.
 #ifndef SESHAT_KV_SCRIPT_STORE_HPP
 #define SESHAT_KV_SCRIPT_STORE_HPP
 

@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/state_digests.hpp - digests of what log entries have written, to find a replica whose
-// data differs.
+// seshat/kv/state_digests.hpp - hashes the writes of log entries, to detect a diverged replica.
 //
-//   log      ... 97 98 | 99 100 101 102 | 103 104        time in the entries crosses a multiple of 5 s
-//   digests            [ 99 to 102      ][ 103 to 104    the last interval grows with each entry
+//   log      ... 97 98 | 99 100 101 102 | 103 104     each |: timestamps cross a multiple of 5 s
+//   digests            [ 99 to 102     ][ 103 to 104  the last interval grows with each entry
 //
-// All replicas apply the same entries to the same data, so the same entries must write the same
-// rows. The digests depend on nothing else: neither on the batches in which a replica applies
-// entries, nor on rows that it removes in the background. After a restart or a snapshot, the first
-// interval of a replica usually begins later than that of the others, and is then not compared.
-// node/state_check.hpp compares the digests.
+// All replicas apply the same entries to the same data, so they must write the same rows and get
+// the same digests. node/state_check.hpp compares them. A digest is not affected by how a replica
+// batches its entries, or by rows that it removes in the background.
 //
-// Threads: recent_digests(): any. All others: the thread that applies entries.
+// After a restart or a snapshot, a replica usually starts in the middle of an interval. The digest
+// of that partial interval is not compared.
+//
+// Threads: the thread that applies entries; any thread may call recent_digests().
 #ifndef SESHAT_KV_STATE_DIGESTS_HPP
 #define SESHAT_KV_STATE_DIGESTS_HPP
 

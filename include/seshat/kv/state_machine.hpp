@@ -6,15 +6,15 @@
 //                              │
 //                         OrderedMap, Batch (kv/keyspace.hpp): RocksDB or a simulated disk
 //
-// Every replica applies the same entries to the same state, and uses nothing else: no clock, no
-// setting, no random number. The batch also contains MachineState, which has the index of the last
-// applied entry. So no entry is applied twice or skipped, even after a crash.
+// Every replica applies the same entries to the same state. The result never depends on a node's
+// own clock, settings or random numbers. The index of the last applied entry (in MachineState) is
+// written in the same batch as the data. So no entry is applied twice or skipped after a crash.
 //
 // The rows of a data group (column family data_kv) are described in kv/keyspace.hpp. The system
 // group (system_data) has three records: "applied", "membership" and "shardmap".
 //
-// Threads: apply() runs on the thread that owns the batch. Reads may run wherever their map allows
-//          it.
+// Threads: apply() runs on the thread that owns the batch. The accessors return results that are
+//          published for other threads.
 #ifndef SESHAT_KV_STATE_MACHINE_HPP
 #define SESHAT_KV_STATE_MACHINE_HPP
 
@@ -172,7 +172,7 @@ class KeyValueStateMachine final : public StateMachine {
     access_state_.undo_batch();
     change_recorder_.roll_back();
   }
-  // Makes the database ids, the current time and the expiry state visible to other threads.
+  // Makes the internal database numbers, the current time and the expiry state visible to other threads.
   void publish_applied_state();
   void free_large_buffers();
 
@@ -204,13 +204,13 @@ class KeyValueStateMachine final : public StateMachine {
   MachineState state_;
   // Buffers that are kept between entries to reuse their memory
   Operation operation_;
-  std::string discarded_reply_buffer_;  // buffer for replies that are not needed
+  std::string discarded_reply_buffer_;
   Keyspace::ScratchBuffers scratch_;
   KeyEvents key_events_;
   std::function<void(std::vector<KeyEvent>)> key_event_handler_;
-  // The cost of all entries applied since startup, in the unit of Budget::work_bytes.
+  // The cost of all entries applied since startup, in the unit of Budget::work_units.
   std::atomic<std::uint64_t> total_work_bytes_{0};
-  // A copy of `state_.applied_time_ms` for other threads.
+  // A copy of `state_.time_ms` for other threads.
   std::atomic<std::uint64_t> applied_time_ms_{0};
   std::atomic<bool> can_keys_expire_{false};
   DatabaseStorageNumbers database_numbers_;
@@ -226,8 +226,7 @@ class KeyValueStateMachine final : public StateMachine {
   AccessStateWriter access_state_;
   // Records the rows that change while their keys move to another shard.
   ChangeRecorder change_recorder_;
-  std::uint64_t batch_min_expiry_ms_ =
-      Keyspace::kNeverExpires;  // earliest expiry time set by this batch
+  std::uint64_t batch_min_expiry_ms_ = Keyspace::kNeverExpires;
   std::atomic<std::uint64_t> earliest_new_expiry_ms_{Keyspace::kNeverExpires};
   // The number of expiry times that entries have set since take_new_expiry_count() was last called.
   std::atomic<std::uint64_t> new_expiry_count_{0};
@@ -315,7 +314,7 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
     if (is_undone) {
       batch.roll_back();
       state = before;
-      // undo() has also discarded the changes of the batch's earlier entries. Apply those entries
+      // roll_back() has also discarded the changes of the batch's earlier entries. Apply those entries
       // again, and leave this one out.
       if (!outcomes.empty()) {
         return apply_entry_batch(batch, entries.first(outcomes.size()), state, digests, state_key,
@@ -335,7 +334,7 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
 
 }  // namespace detail
 
-// ---- KeyValueStateMachine ----------------------------------------------------------------------------
+// ---- KeyValueStateMachine -----------------------------------------------------------------------
 
 inline Result<MachineState> KeyValueStateMachine::restore(const OrderedMap& map) {
   Result<MachineState> state = detail::read_machine_state(map, kMachineStateRowKey);
@@ -390,8 +389,7 @@ inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
 // Returns the rows to prefetch for `entries`: the main row of each key that their commands name.
 inline std::vector<std::string> KeyValueStateMachine::rows_to_prefetch(
     const std::vector<raft::Entry>& entries) const {
-  constexpr std::size_t kMaxPrefetchRows =
-      4096;  // more rows could evict each other from the caches
+  constexpr std::size_t kMaxPrefetchRows = 4096;  // more could overflow the caches
   std::vector<std::string> rows;
   const auto add = [&](std::uint32_t database, std::span<const std::string_view> keys) {
     if (database >= kMaxDatabases) return;
@@ -731,7 +729,7 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox(const EntryContext& work
 
 // Removes those of the operation's keys that have expired by the state machine's time. Skips keys
 // whose database was flushed since the leader found them. If large values make the removal slow,
-// the remaining keys are left to a later entry (Expiry::done).
+// the remaining keys are left to a later entry (ExpiryScheduler::end_scan).
 inline Result<Outcome> KeyValueStateMachine::remove_expired(const Operation& operation,
                                                             Keyspace& keys) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
@@ -766,7 +764,7 @@ inline Result<Outcome> KeyValueStateMachine::change_users(const Operation& opera
   return Error{"the users can't be read"};
 }
 
-// ---- SystemStateMachine ------------------------------------------------------------------------------
+// ---- SystemStateMachine -------------------------------------------------------------------------
 
 inline Result<MachineState> SystemStateMachine::restore(const OrderedMap& map) {
   Result<MachineState> state = detail::read_machine_state(map, kSystemStateKey);
@@ -811,7 +809,7 @@ inline Result<Outcome> SystemStateMachine::apply_entry(Batch& batch, const raft:
 }
 
 // Stores a new membership if its version directly follows the current one; the outcome is then 1.
-// Otherwise, as when two leaders have proposed changes, the outcome is 0 and the proposer retries.
+// Otherwise the outcome is 0, and the proposer retries. That happens if two leaders have each proposed a change.
 inline Result<Outcome> SystemStateMachine::set_membership(Batch& batch, std::string_view record) {
   Result<ClusterMembership> next = codec::decode_membership(record);
   if (!next) return next.error();

@@ -1,15 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/transaction.hpp - MULTI, EXEC and WATCH: queued commands, and their log entry.
 //
-//   WATCH a     reads a token for the key, which changes with the key
-//   MULTI       the commands that follow are queued
-//   EXEC        one entry with the tokens and the commands. If the tokens are still right when it
-//               is applied, the commands run; nothing can happen between them.
+//   WATCH a     reads a WatchToken, which identifies the current version of the key
+//   MULTI       starts queuing the commands that follow
+//   EXEC        proposes one log entry with the tokens and the commands. When the entry is applied,
+//               the commands run atomically, unless a watched key has changed.
 //
-// The entry's arguments: the number of watched keys; each key with its token (five decimal numbers);
-// then each command: its database, its number of arguments, and the arguments.
+// The log entry has these arguments:
+//   1. the number of watched keys
+//   2. for each watched key: the key, then its token as five decimal numbers
+//   3. for each command: its database, its number of arguments, then the arguments
 //
-// Threads: a TransactionQueue belongs to its connection. Entries are read where they are applied.
+// Threads: a TransactionQueue belongs to its connection. Any thread may decode a log entry.
 #ifndef SESHAT_KV_TRANSACTION_HPP
 #define SESHAT_KV_TRANSACTION_HPP
 
@@ -44,7 +46,6 @@ struct WatchedKey {
 class TransactionQueue {
  public:
   using Words = std::vector<std::string>;  // a command's name and arguments
-  // A command that was queued after MULTI.
   struct QueuedCommand {
     const Command* command;
     Words words;
@@ -116,7 +117,7 @@ class TransactionQueue {
   bool is_in_multi_ = false;
   bool must_abort_ = false;
   bool watch_failed_ = false;
-  std::size_t queued_commands_bytes_ = 0;  // total size of the queued commands
+  std::size_t queued_commands_bytes_ = 0;
   std::vector<QueuedCommand> commands_;
   std::vector<WatchedKey> watched_keys_;
   std::size_t watched_keys_bytes_ = 0;

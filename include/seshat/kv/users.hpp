@@ -2,27 +2,28 @@
 // seshat/kv/users.hpp - the users of a cluster: the rules of ACL SETUSER, and how they are stored.
 //
 //   ACL SETUSER alice on >secret ~cache:* +@read (~log +xadd)
-//        ──> apply_user_rules(): the changed User, or what is wrong
-//   User ──> rules_of():  rules that make the same user again; these are stored
-//        ──> format_user_rules():  "on #2bb8... ~cache:* resetchannels -@all +@read (...)", for ACL LIST
+//        ──> apply_user_rules():   changes the User, or reports the invalid rule
+//   User ──> rules_of():           the rules that recreate the user; these are stored
+//        ──> format_user_rules():  "on #2bb8... ~cache:* resetchannels -@all ...", for ACL LIST
 //
-// What a user may do is decided in kv/permissions.hpp. Rules and texts of errors are those of Redis
-// 7.0. Commands are kept as the rules that were given, without those that a later one has replaced,
-// so that "+@read" includes the commands of later releases.
+// kv/permissions.hpp decides what a user may do. Rules and error texts are those of Redis 7.0.
+// A rule such as "+@read" is not expanded into commands, so it also covers the commands that later
+// releases add. A rule is dropped when a later rule overrides it.
 //
 // Users are rows of the replicated data:
 //
-//   70 00        the names of all users, one in each line
-//   70 01 name   "1", then the rules of the user, one in each line
+//   row key (hex)   value
+//   70 00           the names of all users, one per line
+//   70 01 name      the format version "1", then the user's rules, one per line
 //
 //   ACL SETUSER ──> log entry (kUsers) ──> apply_user_change() on every replica ──> UserChangeQueue
-//   event loop  ──> UserChangeQueue::take_changes() ──> server/users.hpp: clients have the new permissions
+//   event loop  ──> UserChangeQueue::take_changes() ──> server/users.hpp updates the permissions
 //
 // So users are the same on every node, and survive elections and restarts. Only hashes of passwords
 // are stored. Backups contain the users, but RDB files do not.
 //
-// Threads: UserChangeQueue::take_changes(): the event loop. Everything else: where entries are applied, or any,
-//          because functions about a User use nothing but their arguments.
+// Threads: the functions in namespace acl may run on any thread. UserChangeQueue::take_changes()
+//          runs on the event loop. Everything else runs where log entries are applied.
 #ifndef SESHAT_KV_USERS_HPP
 #define SESHAT_KV_USERS_HPP
 
@@ -54,8 +55,8 @@ inline constexpr std::string_view kDefaultUser = "default";
 
 struct KeyPattern {
   std::string pattern;
-  bool allows_read = false;   // the user may read matching keys
-  bool allows_write = false;  // the user may write matching keys
+  bool allows_read = false;
+  bool allows_write = false;
 };
 
 // An ACL selector: a set of permissions. A request is allowed only if a single selector allows its
@@ -468,7 +469,6 @@ inline constexpr char kUserRowPrefix = '\x70';
 inline constexpr std::string_view kFormatVersionLine = "1\n";
 
 inline std::string user_list_key() { return {kUserRowPrefix, '\0'}; }
-// Returns the key of the row that stores the ACL user `name`.
 inline std::string user_row_key(std::string_view name) {
   return std::string{kUserRowPrefix, '\1'} + std::string(name);
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/values.hpp - reads the value of a key from its row, and decides whether it has expired.
 //
-// Threads: wherever the map allows it.
+// Threads: any thread that may use the OrderedMap that is passed in.
 #ifndef SESHAT_KV_VALUES_HPP
 #define SESHAT_KV_VALUES_HPP
 
@@ -29,7 +29,7 @@ struct ReadTimes {
   // fields is checked only against applied_time_ms, not leader_time_ms. Without this rule, a read of a large hash
   // could wait forever while one field after another expires.
   bool is_applied_time_fresh = false;
-  // Returns the later of applied_time_ms and leader_time_ms, from which the remaining time to live is computed.
+  // Returns the time from which a key's remaining time to live is computed.
   [[nodiscard]] std::uint64_t latest_ms() const {
     return leader_time_ms > applied_time_ms ? leader_time_ms : applied_time_ms;
   }
@@ -49,7 +49,7 @@ struct ReadScratch {
 };
 
 // Reads the value of a key, even if it has expired. `number` identifies the database in row keys.
-// `value.data` points into scratch.record.
+// `value.data` points into `scratch.encoded_row`.
 [[nodiscard]] Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
                                 std::string_view key, ReadScratch& scratch, StoredValue& value);
 // Reads the value of a key, even if it has expired. `value.data` points into `storage`.
@@ -80,8 +80,7 @@ struct ReadScratch {
   return last_expiry_ms != 0 && last_expiry_ms <= time_ms;
 }
 
-// The maximum age of a time that is added to the expiry index. If a value is written with an older
-// expiry time, expiry_index_time_ms() raises that time to this limit.
+// A time in the expiry index lies at most this far before the write that added it. expiry_index_time_ms() moves an older expiry time forward to meet this limit.
 inline constexpr std::uint64_t kMaxOverdueMs = 5000;
 
 // Returns a value's time in the expiry index: when the key or its first field expires. Returns 0 if
@@ -95,8 +94,7 @@ inline constexpr std::uint64_t kMaxOverdueMs = 5000;
                   value.created_at_ms - std::min(value.created_at_ms, kMaxOverdueMs));
 }
 
-// Checks whether a value has expired. Returns kAbsent if it has by the state machine's clock, kExpiryPending
-// if it has only by the leader's clock, and kFound if it has not expired.
+// Returns kAbsent if the value has expired by the state machine's clock. Returns kExpiryPending if it has expired only by the leader's clock. Otherwise returns kFound.
 [[nodiscard]] Lookup check_expiry(const StoredValue& value, const ReadTimes& times);
 
 // =================================================================================================

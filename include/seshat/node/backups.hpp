@@ -1,22 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/backups.hpp - the backups that clients are reading from this node, and BGSAVE.
 //
-//   begin()   this node has applied all acknowledged writes ──> Storage::snapshot_group() ──> Info
-//   read()    the next rows ──> records (backup/record.hpp), about 256 kB at a time
-//             Users and libraries of functions come first.
-//   end()     releases the frozen data
+//   begin_backup()        waits until this node has applied all acknowledged writes, then takes a
+//                         snapshot of each shard with Storage::freeze()
+//   read_next_records()   returns the next 256 kB or so of records (backup/record.hpp); users and
+//                         function libraries come first
+//   end_backup()          releases the snapshots
 //
-// With many shards, all of them hold back their writes until they are frozen (node/coordinator.hpp).
-// A hold has a deadline. If it ended too early, the frozen rows show that, and the backup restarts.
+// The snapshots of all shards must show the same moment, so writes are blocked while they are taken
+// (node/coordinator.hpp). That block has a deadline. If it expires too early, the backup restarts.
 //
-// Shards of which this node has no replica are frozen by their leaders, and read from there.
+// If this node has no replica of a shard, the shard's leader takes the snapshot and sends the data.
 //
-// The client asks for each piece, so a slow client or disk needs no memory here. A thread of low
-// priority reads the rows, so that requests of other clients do not wait for it.
+// The client requests one chunk at a time, so data does not pile up here if the client is slow.
+// A low-priority thread reads the rows, so that a backup does not delay other clients' requests.
 //
-// Bounds:  kMaxConcurrentBackups at a time; a backup ends when its client asks for nothing for kMaxIdleMs.
-//          Until a backup ends, RocksDB keeps what was overwritten since it began.
-// Threads: the loop.
+// Bounds:  at most kMaxConcurrentBackups run at a time. A backup ends if its client is idle for
+//          kMaxIdleMs. While a backup runs, RocksDB keeps the old versions of overwritten rows.
+// Threads: the event loop makes every call.
 // Needs:   backup/record.hpp, kv/keyspace.hpp, store/storage.hpp, base/work_pool.hpp.
 #ifndef SESHAT_NODE_BACKUPS_HPP
 #define SESHAT_NODE_BACKUPS_HPP
@@ -64,7 +65,7 @@
 
 namespace seshat {
 
-// Converts a snapshot of a group's data into backup records, one chunk per read(). Only one thread
+// Converts a snapshot of a group's data into backup records, one chunk at a time. Only one thread
 // at a time may use the object.
 class BackupRecordReader {
  public:
@@ -90,15 +91,13 @@ class BackupRecordReader {
     });
     return info;
   }
-  // Returns whether the snapshot is consistent for a backup. If a transaction id `hold` is given,
-  // that transaction must have been blocking writes when the snapshot was taken. Otherwise, the
-  // group must own all keys. Call read_info() first.
+  // Returns whether the snapshot is consistent for a backup. `hold` identifies the transaction that must have been blocking writes when the snapshot was taken. If `hold` is empty, the group must own all keys instead. Call read_info() first.
   [[nodiscard]] bool is_snapshot_consistent(TransactionId hold) const {
     std::string row;
     if (hold == TransactionId{}) return ownership_.absent.empty() && !ownership_.is_closed;
     return snapshot_->get(transaction_row_key(hold), row) == Lookup::kFound;
   }
-  // Makes read() also return the ACL users.
+  // Makes read_next_chunk() also return the ACL users.
   void include_users() { must_load_users_ = true; }
 
   // Returns about `size_bytes` of encoded backup records, and at least one record if any are left.
@@ -246,7 +245,7 @@ class BackupRecordReader {
   std::shared_ptr<const OrderedMap> snapshot_;
   const bool includes_functions_;
   bool must_load_users_ = false;
-  ChangedUsers remaining_users_;  // users that read() has not returned yet
+  ChangedUsers remaining_users_;  // users that read_next_chunk() has not returned yet
   std::uint64_t last_write_time_ms_ = 0;
   DatabaseStates databases_;
   // The shard's record of which keys it owns. The backup skips all other keys.
@@ -274,7 +273,6 @@ struct BackupStep {
 // Manages the backups that clients are reading from this node.
 class BackupService final : public BackupSource {
  public:
-  // The maximum number of backups that may run at the same time.
   static constexpr std::size_t kMaxConcurrentBackups = 2;
   // The limit on partial backups: shard snapshots that other nodes read for their own backups.
   static constexpr std::size_t kMaxPartialBackups = 64;
@@ -493,8 +491,7 @@ class BackupService final : public BackupSource {
       return job.second.groups.front().id != kFirstDataGroup;
     }));
   }
-  // Sends a backup request to `node`. If no valid reply arrives, `on_reply` gets one with an error
-  // text.
+  // Sends a backup request to `node`. If no valid reply arrives, `on_reply` gets a BackupStep whose `problem` is set.
   void send_backup_request(NodeId node, const BackupStep& step,
                            const ReplyCallback& on_reply = {}) {
     Waiter& waiter = waiters_.add([node, on_reply](const Outcome* outcome) {
@@ -600,7 +597,6 @@ class BackupService final : public BackupSource {
   // this node restarted.
   std::uint64_t last_backup_id_ = environment_.clock.wall_ms() << 10;
   ThreadPool pool_;  // one thread, started by the first backup
-  // Whether the thread of `pool_` was started.
   bool is_pool_started_ = false;
   bool is_stopping_ = false;
 };
@@ -686,14 +682,14 @@ inline void BackupService::handle_peer_request(const std::string& request, Waite
 
 // Copies all keys to an RDB file in the data directory.
 //
-//   Backups::read() ──> a piece of records ──> a thread: RdbWriter ──> dump.rdb
-//         ^                                               │
-//         └───────────────────────────────────────────────┘
+//   BackupService::read_next_records() ──> a chunk ──> background thread: RdbWriter ──> dump.rdb
+//         ^                                                                   │
+//         └──────────────────────────── next chunk ───────────────────────────┘
 //
 // An older file stays until the new one is complete.
 //
-// Bounds:  one at a time; it counts as one of the backups of this node. It fails before it leaves
-//          less than min_free_disk_mb on the disk, because a node whose disk is full has to stop.
+// Bounds:  only one save runs at a time, and it counts towards kMaxConcurrentBackups. A node with a
+//          full disk has to stop, so the save fails if free space drops below min_free_disk_mb.
 class BackgroundSave {
  public:
   struct Environment {

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/client_store.hpp - a node as its clients use it: runs a request here, or on its leader.
+// seshat/node/client_store.hpp - runs client requests locally, or forwards them to the leader.
 //
 //   server ──> ReplicatedStore ──┬──> Shard, if this node leads or may read
 //                                └──> Forwarding ──> Forwarding::Host of the leader ──> Shard
 //
-// Threads: the loop, except post().
+// Threads: the event loop only; any thread may call post().
 #ifndef SESHAT_NODE_CLIENT_STORE_HPP
 #define SESHAT_NODE_CLIENT_STORE_HPP
 
@@ -106,8 +106,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
         cluster.membership().member_state(cluster.id()) != MemberState::kJoining;
   }
   void set_remote_reader(RemoteReader* reader) { remote_reader_ = reader; }
-  // Ends each pause of client requests whose cause is gone, such as a full log or an election.
-  // Returns true if a pause has ended, so that the caller should resume the requests.
+  // Client requests pause while, for example, a log is full or an election runs. Ends the pauses that are no longer needed. Returns true if it ended one; the caller then resumes the requests.
   [[nodiscard]] bool end_write_pause() {
     const auto has_room = [this](GroupId group) { return !forwarding_.should_delay_writes(group); };
     bool may_continue = std::erase_if(paused_groups_, has_room) != 0;
@@ -153,9 +152,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] bool awaits_leader(GroupId group) const override {
     return elections_.is_awaiting_leader(group);
   }
-  // Appends the operation to the group's log, or forwards it to the leader. Internal operations on
-  // behalf of a read, such as advancing the expiry clock, are forwarded even if the client's own
-  // writes would be redirected (Executor::advance_time_and_retry).
+  // Appends the operation to the group's log, or forwards it to the leader. A read may need an internal operation, such as advancing the expiry clock (Executor::advance_time_and_retry). That operation is forwarded even if the client's own writes would be redirected.
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (operation.type == OperationType::kScripts)
       operation.after_message = environment_.publishing.last_sent_message_id();
@@ -196,8 +193,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] const PublishedAccessState& access_state(GroupId group) const override {
     return environment_.groups[group].access_state();
   }
-  // Runs `work` when the shard map or the group's leader, key locks or key ownership change, or at
-  // the next tick.
+  // Runs `work` when the group's WatchedState changes, or at the next tick at the latest.
   void run_on_shard_change(GroupId group, std::function<void()> work) override {
     change_waiters_.push_back({group, watched_state_of(group), std::move(work)});
   }
@@ -249,7 +245,7 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] const OrderedMap& cached_rows(GroupId group) const override {
     return environment_.storage.cached(group);
   }
-  // Returns the internal id of each database, which is part of its row keys.
+  // Returns each database's storage number. That number is part of the database's row keys.
   [[nodiscard]] const DatabaseStorageNumbers& database_numbers(GroupId group) const override {
     return environment_.groups[group].database_numbers();
   }
@@ -368,7 +364,6 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     WatchedState watched_state;
     std::function<void()> work;
   };
-  // Returns the group's routing, lock and leader state. Waiting requests watch it for changes.
   [[nodiscard]] WatchedState watched_state_of(GroupId group) const {
     return {routing().routing_epoch(), access_state(group).current()->version,
             placement().leader(group), awaits_leader(group)};
@@ -492,15 +487,13 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   KeyUnits former_slots_;  // slots that have recently moved away from this node's shards
   std::uint64_t former_slots_expiry_ms_ = 0;
   RemoteReader* remote_reader_ = nullptr;
-  // Whether this node has applied enough of the log to know all ACL users.
   bool knows_all_acl_users_ = false;
   // Whether requests may have to wait for a new cluster to raise its version; see
   // pause_if_version_pending().
   bool awaits_cluster_version_ = false;
-  std::uint64_t version_wait_deadline_ms_ =
-      0;  // deadline of pause_if_version_pending(); 0: not set yet
-  std::optional<Index> acl_catch_up_index_;  // applying up to this index loads all ACL users
-  std::set<GroupId> paused_groups_;          // groups with too many forwarded writes in flight
+  std::uint64_t version_wait_deadline_ms_ = 0;  // 0 until the first request waits
+  std::optional<Index> acl_catch_up_index_;     // applying up to this index loads all ACL users
+  std::set<GroupId> paused_groups_;             // groups with too many forwarded writes in flight
 };
 
 }  // namespace seshat

@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/cluster_member.hpp - a node as a member of its cluster: the system group and the
-// handshakes.
-//   cluster.join_addr ──> Joining ──> joined ──┐
-//   handshakes of peers ──────────────────────>├── Membership ──> peers, and which may vote
-//   the system group's records ───────────────>┘        └──> on the leader: the next record
+// seshat/node/cluster_member.hpp - a node's cluster membership: the system group and handshakes.
 //
-// The system group is a Raft group of all nodes. It has two records: the members of the cluster,
-// and the map of groups. Its leader keeps them up to date, and ClusterChanges changes the
-// configuration of every group to match them.
+//   cluster.join_addr ──> ClusterJoiner ──┐
+//   handshakes of peers ──────────────────┼──> Membership ──┬──> peers to dial, permission to vote
+//   the system group's records ───────────┘                 └──> on the leader: the next record
 //
-// Threads: the loop.
+// The system group is a Raft group of all nodes. It stores two records: the cluster's membership
+// and the shard map. Its leader keeps both up to date. ClusterChanges then changes the Raft
+// configuration of every group to match the records.
+//
+// Threads: the event loop only.
 // Needs:   the headers of cluster/, store/storage.hpp, peer/network.hpp, config.hpp.
 #ifndef SESHAT_NODE_CLUSTER_MEMBER_HPP
 #define SESHAT_NODE_CLUSTER_MEMBER_HPP
@@ -264,8 +264,7 @@ class ClusterMember final : public Group,
     });
     return groups;
   }
-  // Switches to a new shard map and opens its groups. Ignores maps older than the current one,
-  // which a newly joined node sees while it replays the log.
+  // Switches to a new shard map and opens its groups. A newly joined node also sees outdated maps while it replays the log; these are ignored.
   [[nodiscard]] Result<void> adopt_shard_map(const ShardMap& map) {
     if (map.epoch < routing_.map().epoch) return {};
     const RoutingTable before = std::exchange(routing_, RoutingTable(map));
@@ -276,7 +275,7 @@ class ClusterMember final : public Group,
   // Makes this node the only voter of the shards named by `seshat recover --shards`.
   void recover_shards();
   void read_membership_and_shard_map();
-  // Adopts the membership and the shard map that read_membership_and_shard_map() has read. A read error stops the
+  // Adopts the results of read_membership_and_shard_map(). A read error stops the
   // node.
   void on_metadata_read(const Result<std::optional<ClusterMembership>>& membership,
                         const Result<std::optional<ShardMap>>& shard_map);
@@ -359,9 +358,8 @@ class ClusterMember final : public Group,
   std::unique_ptr<ClusterChanges> cluster_changes_;
   Network* network_ = nullptr;
 
-  std::unique_ptr<ClusterJoiner> join_attempt_;  // null unless this node is joining
-  std::map<NodeId, std::function<void()>>
-      deferred_handshakes_;  // handshakes to answer after joining
+  std::unique_ptr<ClusterJoiner> join_attempt_;                  // null unless this node is joining
+  std::map<NodeId, std::function<void()>> deferred_handshakes_;  // answered after joining
 
   std::string new_cluster_id_;  // random id to use if this node creates the cluster
   std::optional<ClusterMetadataWriter> metadata_writer_;
@@ -588,8 +586,7 @@ inline void ClusterMember::tick() {
   forget_silent_peers();
 }
 
-// Makes this node the only voter of the shards named by `seshat recover --shards`. A shard is taken
-// off that list as soon as it has any leader, because its lost nodes may have returned.
+// Makes this node the only voter of the shards named by `seshat recover --shards`. The nodes that were thought lost may return and elect a leader. A shard that has a leader needs no recovery, so it is taken off the list.
 inline void ClusterMember::recover_shards() {
   constexpr std::uint64_t kRecoveryDelayMs = 3'000;
   std::vector<GroupId> shards = environment_.storage.identity().recovers;
@@ -812,8 +809,7 @@ inline void ClusterMember::on_metadata_read(
   disconnect_refused_peers();
 }
 
-// Returns whether this node reaches a majority of the group's voters. Always returns false after it
-// has stepped down as leader for lack of a quorum, even if its connections look healthy.
+// Returns whether this node reaches a majority of the group's voters. If the node has stepped down as leader for lack of a quorum, returns false even if its connections look healthy.
 inline bool ClusterMember::can_reach_majority(const Replica& replica) const {
   const raft::Raft& raft = replica.raft();
   if (raft.lost_quorum()) return false;

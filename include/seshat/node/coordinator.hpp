@@ -1,45 +1,49 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/coordinator.hpp - makes an operation over several shards atomic, by a two-phase commit.
+// seshat/node/coordinator.hpp - makes a multi-shard operation atomic with a two-phase commit.
 //
-// The node of the client coordinates. Take MSET a 1 b 2, with a in shard 2 and b in shard 5. The
-// shard with the highest id is "home", and stores the decision. The others are participants.
+// The client's node is the coordinator. Take MSET a 1 b 2, with key `a` in shard 2 and key `b` in
+// shard 5. The shard with the highest id stores the commit decision. It is the "decision shard"
+// (CommitStep::home), and the other shards are "participants".
 //
-//   state       log entry                             if it fails, or its answer is lost
-//   kPreparing  shard 2  kPrepare: check, and lock a  abort: kFinish only unlocks a
-//   kDeciding   shard 5  kCommit: set b. This is the  refused: abort. Lost: reply "timeout" or
-//                        decision ──> the reply       "outcome unknown", and send kAbort
-//   kEnded      shard 2  kFinish: set a, and unlock   repeat it for 2 s; then the shards take
-//               shard 5  kForget the decision         over. Until kFinish, a stays locked
+//   state       shard  log entry                    if the entry is refused or its reply is lost
+//   kPreparing  2      kPrepare: check, lock `a`    abort: send a kFinish that only unlocks `a`
+//   kDeciding   5      kCommit: set `b`, decide;    refused: abort. Lost: reply "timeout" or
+//                      the client gets its reply    "outcome unknown", and send kAbort
+//   kEnded      2      kFinish: set and unlock `a`  retry for 2 s; then the shards take over.
+//               5      kForget: drop the decision   Until kFinish, `a` stays locked
 //
-// kv/shards/commit_steps.hpp applies the entries. Of kCommit and kAbort, the first in home's log
-// wins. The reply to kAbort tells which one that was, and participants follow it.
+// kv/shards/commit_steps.hpp applies the entries. If the decision shard's log has both kCommit and
+// kAbort, the earlier entry wins. The reply to kAbort names the winner, and the participants then
+// commit or abort accordingly.
 //
 // An abort changes no key, and also leads to kEnded. If a key was locked or moving
-// (kv/shards/guard.hpp), the WriteRequest waits and begins again (server/requests.hpp). Its later
+// (kv/shards/guard.hpp), the WriteRequest waits and starts again (server/requests.hpp). Its later
 // attempts wait in the LockQueue; kCommit may wait there on the first attempt, too. The client gets
-// TRYAGAIN after limits.request_timeout_secs. Without a leader, a request of up to 1 MB is repeated
-// for a few seconds, and then gets CLUSTERDOWN. Other errors, such as NOQUORUM, come at once.
+// TRYAGAIN after limits.request_timeout_secs. If a shard has no leader, a request of up to 1 MB is
+// retried for a few seconds, and then gets CLUSTERDOWN. Other errors, such as NOQUORUM, are
+// returned at once.
 //
 // The coordinator stores nothing. If it dies, its client loses the connection, and the outcome is
-// unknown. The shards then complete the transaction: a participant asks home with kAbort, and a
-// home that has committed sends kFinish. Leaders begin after 2 s, and followers, which may have
-// better links, after 3 s. They do the same if the coordinator is slow or cut off. While home has
-// no majority, a stays locked, even for GET.
+// unknown. The shards then complete the transaction. A participant sends kAbort to the decision
+// shard to learn the decision. A decision shard that has committed sends kFinish. Leaders start
+// this after 2 s. Followers start after 3 s, because they may reach nodes that their leader can't.
+// The same happens if the coordinator is slow or cut off. While the decision shard has no majority,
+// `a` stays locked, even for GET.
 //
-// If a link stays cut, new requests that need it fail for about 5 s. The nodes at its ends then
-// hand their shards to nodes that reach everyone (Placement::has_cut_link).
+// If the link between two nodes stays broken, new requests that need it fail for about 5 s. The two
+// nodes then transfer their shards to nodes that reach all others (Placement::is_partly_partitioned).
 //
-// FLUSHALL and changes of functions lock whole shards. Their home is group 1. Their reply waits for
-// kFinish, because some requests, such as FCALL without keys, ignore locks.
+// FLUSHALL and changes to Lua functions lock whole shards. Their decision shard is group 1. Their
+// reply waits for kFinish, because some requests, such as FCALL without keys, ignore locks.
 //
 // Invariants:
 // 1. kCommit is proposed once, and only after every participant has prepared.
-// 2. A participant aborts only if home can no longer commit.
-// 3. Home forgets a decision only after every participant has finished.
+// 2. A participant aborts only if the decision shard can no longer commit.
+// 3. The decision shard forgets a decision only after every participant has finished.
 // 4. The waiter is called once.
 //
-// Deadlock: participants lock in parallel, in no order. node/lock_queue.hpp prevents cycles.
-// Threads:  the loop.
+// Deadlock: participants lock in parallel, in no fixed order. node/lock_queue.hpp prevents cycles.
+// Threads:  the event loop only.
 #ifndef SESHAT_NODE_COORDINATOR_HPP
 #define SESHAT_NODE_COORDINATOR_HPP
 
@@ -89,9 +93,7 @@ class TransactionCoordinator {
       return lock_whole_shards(attempt, waited_ms);
     }
     attempt->decision_shard = parts.rbegin()->first;
-    // Give the transaction a lock priority (`rank`; see node/lock_queue.hpp). A transaction with
-    // only two shards gets a priority only after a long wait, because it locks the shards in order
-    // and can't deadlock.
+    // Give the transaction a lock priority (node/lock_queue.hpp). A transaction with only two shards locks them in order, so it can't deadlock. It gets a priority only after a long wait.
     if (operation.awaits_locks && (parts.size() > 2 || waited_ms > kMaxWaitWithoutPriorityMs))
       attempt->lock_priority = waited_ms + 1;
     prepare(attempt);
@@ -169,9 +171,8 @@ class TransactionCoordinator {
     SplitTransaction split_operation;
     Waiter& waiter;
     State state = State::kPreparing;
-    GroupId
-        decision_shard;  // the shard that stores the commit decision; 0 if the attempt only takes locks
-    std::uint64_t lock_priority = 0;     // lock priority (node/lock_queue.hpp)
+    GroupId decision_shard;              // 0 if the attempt only takes locks
+    std::uint64_t lock_priority = 0;     // see node/lock_queue.hpp
     std::vector<GroupId> locked_shards;  // participants that may hold locks for this attempt
     std::size_t reply_bytes = 0;
   };
@@ -197,7 +198,7 @@ class TransactionCoordinator {
   }
 
   // Starts the first phase of the two-phase commit. Proposes a prepare entry to every participating
-  // shard except the home shard, whose log decides the transaction.
+  // shard except the decision shard.
   void prepare(const AttemptPtr& attempt) {
     if (attempt->is_prepared()) return propose_commit(attempt);
     for (const auto& part : attempt->split_operation.parts_by_shard()) {
@@ -229,7 +230,7 @@ class TransactionCoordinator {
 
   // ---- kDeciding
 
-  // Proposes the commit to the home shard, whose log decides the transaction.
+  // Proposes the commit to the decision shard.
   void propose_commit(const AttemptPtr& attempt) {
     raft::require(attempt->state == State::kPreparing && attempt->is_prepared(),
                   "kCommit needs all participants");
@@ -369,7 +370,7 @@ class TransactionCoordinator {
     ended(true);
   }
 
-  // Resolves an in-doubt transaction. Asks the shard that stores the decision (`home`) to abort the
+  // Resolves an in-doubt transaction. Asks the decision shard (`home`) to abort the
   // transaction unless it has already committed. Then sends the decision to the participants.
   void resolve_in_doubt(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
     if (home == GroupId{}) return release_locks(id, participants);
@@ -445,8 +446,7 @@ class TransactionCoordinator {
   CallbackWaiters waiters_;
   // The last two-phase commit entry that this coordinator has proposed to each shard.
   std::array<WriteTicket, kMaxGroups> last_proposals_{};
-  // Finished transactions, by the shard that stores their commit decision. The next tick() tells
-  // each shard to delete these decisions.
+  // Finished transactions, by decision shard. The next tick() tells each shard to delete their commit decisions.
   std::map<GroupId, std::vector<TransactionId>> finished_transactions_;
   // When this node first saw each open transaction, or last tried to complete it.
   std::map<std::pair<GroupId, TransactionId>, std::uint64_t> transaction_seen_at_ms_;

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/delays.hpp - how far a node is behind its leader, how long its peers take to answer,
-// and how long writes wait for each other.
+// seshat/node/delays.hpp - measures apply lag and round-trip times, and batches writes.
 //
-// Threads: the loop.
+// Threads: the event loop only.
 #ifndef SESHAT_NODE_DELAYS_HPP
 #define SESHAT_NODE_DELAYS_HPP
 
@@ -22,14 +21,13 @@
 
 namespace seshat {
 
-// Measures how long ago the oldest entry that is not applied yet was committed.
+// Measures the apply lag: the time since the oldest unapplied entry was committed.
 //
 //   time              -300 ms    -200 ms    -100 ms    now
 //   commit index        100        200        300      400
 //   applied                          └─ 230               so the node is 100 ms behind
 //
-// After a time without a leader, the node is behind until it has applied everything that was
-// committed when it heard from a leader again.
+// When a node finds a leader again, it notes the commit index. The lag is unknown until the node has applied that index.
 class ApplyLag {
  public:
   static constexpr std::uint64_t kUnknownLagMs = std::numeric_limits<std::uint64_t>::max();
@@ -146,15 +144,14 @@ class RoundTripTimes {
     std::uint64_t last_sent_round = 0;
     // Ring buffer of recent heartbeat rounds. Replies to older rounds are not measured.
     std::array<HeartbeatRound, 64> rounds{};
-    std::map<NodeId, std::uint64_t> last_answered_round =
-        {};  // the last heartbeat round each peer answered
+    std::map<NodeId, std::uint64_t> last_answered_round = {};
   };
 
   std::map<GroupId, GroupHeartbeats> heartbeats_by_group_;
   std::map<NodeId, Histogram> histograms_by_peer_;
 };
 
-// Lets writes wait for each other when CPU time is short.
+// Delays writes to form larger batches when the CPU is saturated.
 //
 //   proposed ──> [ waits ] ── nearly all expected writes have arrived, or a timeout ──> replicated
 //
@@ -232,9 +229,7 @@ class BatchingPolicy {
     average_round_time_ += (now - timed_round_->started_at - average_round_time_) / 8;
     timed_round_.reset();
   }
-  // Ends the wait for a batch, and starts timing its replication. Also moves `expected_writes_` an
-  // eighth of the way to the current number of uncommitted writes, so that later batches stop
-  // waiting for clients that have disconnected.
+  // Ends the wait for a batch, and starts timing its replication. Also lowers `expected_writes_` gradually towards the number of uncommitted writes. Otherwise later batches would keep waiting for clients that have disconnected.
   void begin_replication_round(const LogIndexes& log, Clock::time_point now) {
     const std::uint64_t unanswered = log.last - log.committed;
     expected_writes_ -= (expected_writes_ - unanswered + 7) / 8;

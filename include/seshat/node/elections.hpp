@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/elections.hpp - which groups have no leader that this node can reach, but should have
-// one soon. Requests that would be forwarded wait for these groups, instead of failing.
+// seshat/node/elections.hpp - tracks the groups that have no reachable leader, but should elect one
+// soon. Requests to these groups wait for the election instead of failing.
 //
-// Threads: the loop. Needs: node/cluster_member.hpp, node/groups.hpp.
+// Threads: the event loop only. Needs: node/cluster_member.hpp, node/groups.hpp.
 #ifndef SESHAT_NODE_ELECTIONS_HPP
 #define SESHAT_NODE_ELECTIONS_HPP
 
@@ -98,8 +98,7 @@ class PendingElections {
   const ClusterMember& cluster_;
   std::vector<NodeId> connected_leaders_;  // leaders found connected during the current update()
   std::map<GroupId, std::uint64_t> leaderless_since_ms_;
-  std::uint64_t electing_groups_mask_ =
-      0;  // one bit for each group whose requests wait for a leader
+  std::uint64_t electing_groups_mask_ = 0;  // one bit for each group that awaits a leader
   // Whether requests have stopped waiting for one group's election while other groups still lack a
   // leader.
   bool has_leader_wait_ended_ = false;

@@ -7,7 +7,7 @@
 //
 // Both create the same Node, so the simulator tests the code that the daemon runs.
 //
-// Threads: see each part. Needs: store/storage.hpp, peer/network.hpp. Neither RocksDB nor gRPC.
+// Threads: see each class. Needs: store/storage.hpp, peer/network.hpp, but not RocksDB or gRPC.
 #ifndef SESHAT_NODE_ENVIRONMENT_HPP
 #define SESHAT_NODE_ENVIRONMENT_HPP
 
@@ -63,8 +63,7 @@ struct NodeEnvironment {
   // Raft settings for all groups. The node sets `id`, `voters` and `seed` itself.
   raft::Config raft;
   std::string http_addr = {};  // HTTP address advertised to peers; empty if there is none
-  // Reserves the address space that Lua scripts need on additional threads that apply log entries.
-  // The argument is the number of these threads.
+  // Reserves address space for Lua scripts. The argument is the number of additional threads that apply log entries, and may therefore run scripts.
   std::function<Result<void>(std::size_t)> reserve_script_memory = [](std::size_t) {
     return Result<void>();
   };

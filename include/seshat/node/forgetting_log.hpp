@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/forgetting_log.hpp - logs which members have forgotten entries, and which have caught up.
+// seshat/node/forgetting_log.hpp - logs when members lose Raft entries, and when they catch up.
 //
-// Threads: the loop.
+// Threads: the event loop only.
 #ifndef SESHAT_NODE_FORGETTING_LOG_HPP
 #define SESHAT_NODE_FORGETTING_LOG_HPP
 
@@ -20,7 +20,7 @@ class LostEntriesLogger {
   LostEntriesLogger(const Logger& logger, const std::string& data_dir)
       : logger_(logger), data_dir_(data_dir) {}
 
-  // Logs which members have lost acknowledged entries, or have caught up, since the last log_changes(). A
+  // Logs which members have lost acknowledged entries, or have caught up, since the last call. A
   // warning about this node is postponed until its Raft hard state is on disk, because the warning
   // promises that the node will not vote.
   void log_changes(const std::map<GroupId, Replica*>& replicas) {
@@ -71,10 +71,8 @@ class LostEntriesLogger {
 
   const Logger& logger_;
   const std::string& data_dir_;
-  std::map<GroupId, std::vector<NodeId>>
-      logged_members_;  // members already logged as having lost entries
-  std::set<GroupId>
-      groups_to_warn_about_;  // groups in which this node lost entries; a warning is still due
+  std::map<GroupId, std::vector<NodeId>> logged_members_;  // members whose loss was logged
+  std::set<GroupId> groups_to_warn_about_;                 // postponed warnings about this node
 };
 
 }  // namespace seshat

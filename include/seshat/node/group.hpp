@@ -1,14 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/group.hpp - what a node needs of a Raft group, whatever its kind.
+// seshat/node/group.hpp - the interface that all kinds of Raft group share.
 //
 //   GroupKind::kSystem   ClusterMember   node/cluster_member.hpp
 //   GroupKind::kData     Shard           node/shard.hpp
 //   GroupKind::kSql      SqlGroup        node/sql_group.hpp
 //
-// A new kind implements this class, and gets a case in Node::make_group(). The leader of the system
-// group adds it to the map (Placement::desired_shard_map). Every node then opens it.
+// To add a kind, derive from Group and add a case to Node::make_group(). The leader of the system group adds the new group to the shard map (Placement::desired_shard_map). Every node then opens the group.
 //
-// Threads: the loop.
+// Threads: the event loop only.
 #ifndef SESHAT_NODE_GROUP_HPP
 #define SESHAT_NODE_GROUP_HPP
 
@@ -38,8 +37,7 @@ class Group {
   Group& operator=(const Group&) = delete;
   virtual ~Group() = default;
 
-  // Returns the group's state machine. The node has the storage restore the state machine, and then
-  // calls start() before any other function of the group.
+  // Returns the group's state machine. The node first restores the state machine from storage. It then calls start(), before any other function of the group.
   [[nodiscard]] virtual StateMachine& state_machine() = 0;
   virtual void start(StartOptions options) {
     replica_ = std::make_unique<Replica>(options.id, options.config, std::move(options.restored),
@@ -48,7 +46,7 @@ class Group {
   // Does the group's periodic work.
   virtual void tick() = 0;
   // Passes the Raft output of this loop iteration to the disk and the network. If `holds_proposals`
-  // is set, new proposals may wait for a larger batch (see Batching).
+  // is set, new proposals may wait for a larger batch (see BatchingPolicy).
   virtual void end_loop_iteration(bool /*holds_proposals*/) { replica_->process_ready(); }
   // Called after the storage has applied entries or installed a snapshot.
   virtual void on_state_changed() {}

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/groups.hpp - the Raft groups that a node has opened, and what they do together.
 //
-//   end_loop_iteration()   all groups that this node leads send their new proposals at the same time, or
-//                     wait for more (node/delays.hpp). So they share one sync and one message.
-//   append()          all groups share one disk, so a large write delays each of them.
+//   end_loop_iteration()  All shards that this node leads send their new proposals together, or all
+//                         wait for more (node/delays.hpp). They thus share one sync and message.
+//   append()              All groups share one disk, so a large write delays each of them.
 //
-// Threads: the loop. Needs: node/shard.hpp.
+// Threads: the event loop only. Needs: node/shard.hpp.
 #ifndef SESHAT_NODE_GROUPS_HPP
 #define SESHAT_NODE_GROUPS_HPP
 
@@ -60,8 +60,7 @@ class Groups final : public LogStore {
   }
 
   // ---- the event loop
-  // Tells all groups to expect a slow disk after a small entry has changed many rows, so that they
-  // do not mistake the busy disk for a stalled one.
+  // Tells all groups to expect a slow disk if an entry has changed many rows. Otherwise they could mistake the busy disk for a stalled one.
   void extend_disk_timeouts() {
     for (const auto& shard : shards_) expect_busy_disk(shard->take_largest_change_bytes(), {});
   }
@@ -141,7 +140,6 @@ class Groups final : public LogStore {
   std::vector<Group*> groups_;
   std::array<Group*, kMaxGroups> groups_by_id_{};
   std::map<GroupId, Replica*> replicas_;
-  // Decides whether to delay proposals, so that they form larger batches.
   BatchingPolicy batching_policy_;
   std::uint64_t led_shards_mask_ = 0;
   std::uint64_t last_index_sum_ = 0;  // sum of all applied and durable indexes at the last tick

@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/inbox.hpp - passes the events of the disk and of other nodes to the parts of a node.
+// seshat/node/inbox.hpp - passes storage and network events to the components of a node.
 //
-// The loop handles them in Node::drain(), those of one thread in order. Waking another thread is the
-// largest cost of a small request. So after a batch of events, the thread runs an iteration of the
-// loop itself, unless it is busy or another thread already does (server/event_loop.hpp).
+// Node::process_events() handles the events of each thread in order. Waking another thread is the largest cost of a small request. So a thread that has posted a batch of events runs one iteration of the event loop itself. It skips this if it is busy, or if another thread is running the loop (server/event_loop.hpp).
 //
 // Threads: any thread calls the public functions; the loop runs what they post.
 #ifndef SESHAT_NODE_INBOX_HPP
@@ -53,8 +51,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
       environment_.groups.find(group)->on_state_changed();
     });
   }
-  // Has the event loop process the queued storage events: on this thread if `has_time`, or else on
-  // the loop's own thread.
+  // Processes the queued storage events. If `has_time` is set, runs the event loop on this thread. Otherwise wakes the loop's own thread.
   void on_batch_end(bool has_time) override {
     if (environment_.mailbox.claim_wake_up())
       has_time ? environment_.callbacks.run_loop() : environment_.callbacks.wake();

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/info.hpp - what a node tells about itself: INFO, metrics, and the status for its peers.
+// seshat/node/info.hpp - builds a node's INFO sections, metrics, and status reports for peers.
 //
-// Threads: the loop.
+// Threads: the event loop only.
 #ifndef SESHAT_NODE_INFO_HPP
 #define SESHAT_NODE_INFO_HPP
 
@@ -46,7 +46,7 @@ struct NodeComponents {
   [[nodiscard]] bool has_replica(GroupId group) const {
     return cluster.placement().has_replica(group);
   }
-  // Returns whether the group has a replica on this node that Redis clients depend on. Clients do
+  // Returns whether this node has a replica of the group, and Redis clients depend on the group. Clients do
   // not depend on the SQL group or on shards that own no keys.
   [[nodiscard]] bool is_needed_by_clients(GroupId group) const {
     const GroupInfo* info = cluster.routing().find_group(group);
@@ -385,22 +385,18 @@ inline std::string why_not_serving(const NodeComponents& node, const Replica& re
     return "this node has forgotten entries of " + name + " and must catch up";
   }
   if (replica.raft().leader() == NodeId{}) return name + " has no leader";
-  // If a stalled shard has its own replica set, only its leader reports "not ready", so that the
-  // other nodes keep serving their other shards.
+  // If a stalled shard has its own replica set, only its leader reports "not ready". The followers stay ready, so that they keep serving their other shards.
   if (replica.kind() == GroupKind::kData && node.groups[replica.group()].is_commit_stalled() &&
       (!replica.is_placed() || replica.raft().is_leader()) &&
       node.cluster.can_reach_majority(replica)) {
     return name + " can't commit its writes: check the disks of its nodes";
   }
-  // Having a leader does not prove that the group can commit, so check for a majority. Members that
-  // have lost log entries still answer heartbeats, which keeps the leader from stepping down.
+  // Members that have lost log entries still answer heartbeats, so the leader does not step down. But they do not count towards a commit. Check that there is a majority without them.
   if (!replica.raft().members_that_forgot().empty()) return why_no_majority(node.cluster, replica);
   return {};
 }
 
-// Returns why it is not yet safe to stop another node after this node has started, or "" if it is
-// safe. Readiness depends on this, because a rolling update stops the next node once this node is
-// ready. If `must_reach_voters` is set, this node must also reach every voter that other nodes reach.
+// Returns why it is not yet safe to stop another node, or "" if it is safe. A rolling update stops the next node as soon as this node is ready. After a start, this node therefore reports "not ready" until the result is "". If `must_reach_voters` is set, this node must also reach every voter that other nodes reach.
 inline std::string why_unsafe_to_stop_a_peer(const NodeComponents& node, const Topology& topology,
                                              bool must_reach_voters) {
   const ClusterMember& cluster = node.cluster;
@@ -441,7 +437,6 @@ class LiveNodeView final : public NodeView {
  public:
   explicit LiveNodeView(const NodeComponents& node) : node_(node) {}
 
-  // Returns the node's components from which this view reads its data.
   [[nodiscard]] const NodeComponents& components() const { return node_; }
 
   void for_each_group(const std::function<void(GroupId, const raft::Raft&)>& visit) const override {

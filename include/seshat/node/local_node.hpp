@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/local_node.hpp - this process's node, as its event loop and its server use it.
+// seshat/node/local_node.hpp - the node's interface for the event loop and the server.
 //
 //   Server ──> LocalNode <── Node (node.hpp) ──> Raft groups, disk, peers
 //
 // The server includes this interface instead of node.hpp, so that each side compiles without the
-// other. Functions of the event loop are called once or twice in an iteration, not for each request.
+// other. The virtual calls cost little: the event loop makes them once or twice per iteration, not per request.
 //
-// Threads: the loop makes every call that is not marked otherwise.
+// Threads: the event loop only, unless a comment says otherwise.
 #ifndef SESHAT_NODE_LOCAL_NODE_HPP
 #define SESHAT_NODE_LOCAL_NODE_HPP
 
@@ -109,8 +109,7 @@ class LocalNode {
   // resume the requests.
   [[nodiscard]] virtual bool end_write_pause() = 0;
 
-  // Sets the handler that executes reads for nodes that have no replica of a shard. Without a
-  // handler, these reads are refused. `reader` must outlive the node's requests.
+  // Sets the handler for remote reads, which come from nodes that have no replica of a shard. Without a handler, these reads are refused. `reader` must outlive the node's requests.
   virtual void set_remote_reader(RemoteReader* reader) = 0;
 
   // Returns the SQL group, or null if sql.enabled is off.

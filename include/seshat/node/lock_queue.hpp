@@ -1,20 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/lock_queue.hpp - lets operations wait for locks on the leader of a shard, outside its log.
+// seshat/node/lock_queue.hpp - holds operations on a shard's leader until their keys are unlocked.
 //
-// They wait in the order of their arrival. An operation is appended directly after the entry that
-// unlocks its keys, so a stream of transactions can't starve it.
+// Operations wait outside the log, in order of arrival. An operation is appended directly after the
+// entry that unlocks its keys, so a stream of transactions can't starve it.
 //
-// Deadlock: a step of a transaction does not wait for a transaction of a higher rank, but gives up
-// ("wait-die"; Rosenkrantz, Stearns and Lewis, 1978). The rank grows with the time that a request
-// has waited. Transactions of rank 0 may wait for each other. They can't deadlock, because one that
-// holds locks waits only in its highest shard.
+// Deadlock: a transaction gives up instead of waiting for a transaction with a higher lock priority
+// ("wait-die"; Rosenkrantz, Stearns and Lewis, 1978). The priority (CommitStep::rank) grows with
+// the time that a request has waited. Transactions with priority 0 may wait for each other. While
+// they hold locks, they wait only in their shard with the highest id, so they can't form a cycle.
 //
 // Invariants: 1. Each waiter is called once, here or by the log. 2. Only a leader keeps waiters.
 //
-// This only saves retries. Whether an entry runs is decided when it is applied (kv/shards/guard.hpp).
+// The queue only saves retries. The state machine checks the locks again when it applies an entry
+// (kv/shards/guard.hpp).
 //
-// Bounds:  kMaxQueuedOperations operations, each for kMaxWaitMs. Beyond that, the outcome is kRetry.
-// Threads: the loop.
+// Bounds:  at most kMaxQueuedOperations operations wait, each for at most kMaxWaitMs. An operation
+//          that exceeds a limit gets the outcome kRetry.
+// Threads: the event loop only.
 #ifndef SESHAT_NODE_LOCK_QUEUE_HPP
 #define SESHAT_NODE_LOCK_QUEUE_HPP
 
@@ -145,8 +147,7 @@ class LockQueue {
                                : ShardAccessState::Admission::kAllowed;
   }
 
-  // Returns whether transaction `one` has priority over `other` in a lock conflict. The higher rank
-  // wins, then the lower id. Rank 0 never wins.
+  // Returns whether transaction `one` has priority over `other` in a lock conflict. The higher rank wins, then the lower id. Rank 0 never wins.
   [[nodiscard]] static bool has_higher_priority(const CommitStep& one, const CommitStep& other) {
     return one.rank != 0 && std::tie(one.rank, other.id) > std::tie(other.rank, one.id);
   }
@@ -193,8 +194,7 @@ class LockQueue {
   const Clock& clock_;
   const AppendToLog append_to_log_;
   Queue queue_;
-  std::deque<OpenTransaction>
-      unapplied_lock_entries_;                   // unapplied log entries that lock or unlock keys
+  std::deque<OpenTransaction> unapplied_lock_entries_;  // entries that lock or unlock keys
   std::uint64_t last_access_state_version_ = 0;  // version of `access_state_` at the last update()
   bool have_locks_changed_ = false;
 };

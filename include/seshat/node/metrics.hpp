@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/metrics.hpp - the state of a node in numbers, for monitoring, and the lines of INFO.
+// seshat/node/metrics.hpp - a node's metrics for monitoring, and the format of INFO lines.
 //
 // The event loop fills in a NodeMetrics (node/info.hpp). Other threads may then read it.
 //
@@ -70,8 +70,7 @@ struct NodeMetrics {
   std::uint64_t last_backup_unix_secs = 0;  // Unix time of the last backup; 0 if there was none
 
   // The health probes in admin/pages.hpp use the remaining fields.
-  std::string
-      no_majority_reason;  // why some group has no reachable majority; empty if all have one
+  std::string no_majority_reason;  // empty if every group has a reachable majority
   std::string not_serving_reason;  // why this node can't serve or redirect clients; empty if it can
   std::uint64_t entries_behind = 0;  // committed entries not applied yet, summed over the shards
   std::uint64_t apply_lag_ms = 0;    // delay from commit to apply in the slowest shard

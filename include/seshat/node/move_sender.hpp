@@ -1,25 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/move_sender.hpp - copies the keys of one move from their shard to the target, while clients use them.
+// seshat/node/move_sender.hpp - copies keys from one shard to another while clients use them.
 //
-//   1. copy a window of rows, then the rows that have changed; repeat until all are copied
-//   2. close the keys in the source: their requests wait
-//   3. copy the last changes, and complete the target
-//   4. report that; the map decides (cluster/move_plans.hpp)
+//   1. copy a batch of rows, then the rows that clients have changed; repeat until all are copied
+//   2. block the keys in the source shard (kClose), so that requests for them wait
+//   3. copy the last changes, and mark the target's copy as complete (kComplete)
+//   4. report success; the next shard map gives the keys to the target (cluster/move_plans.hpp)
 //
-// Everything goes through the logs of both shards (kv/shards/move_steps.hpp). If writes outrun the
-// copy, the keys are closed until it has caught up.
+// Every change to either shard is an entry in its log (kv/shards/move_steps.hpp). If clients write
+// faster than the sender copies, the keys are blocked until the sender has caught up.
 //
-// The sender is a node with a replica of the source. Only its memory has the changes, so the move
-// fails if it restarts or gets a snapshot. It also gives up if closed keys wait for it, or if it is
-// stuck while another node leads the source. The map then repeats the move, with that leader.
+// The sender is a node with a replica of the source shard. It records the changed rows only in
+// memory, so the move fails if the sender restarts or installs a snapshot. The sender also gives up
+// if it is stuck while the keys are blocked, or while another node leads the source shard. The
+// cluster then retries the move, with the source shard's leader as the sender.
 //
 // Invariants:
-// 1. One step is under way at a time, and it is repeated until its outcome is known.
-// 2. kComplete follows kClose and all changes before it. The keys are not reopened afterwards.
-// 3. The report changes its state once.
+// 1. One step is in flight at a time. It is retried until its outcome is known.
+// 2. kComplete follows kClose and all changes made before kClose. The keys then stay blocked.
+// 3. The state of the MoveReport changes only once.
 //
-// Memory:  a window, and the changes: see ChangeRecorder.
-// Threads: the loop. The store's threads use the scanners while a task is busy.
+// Memory:  one batch of rows, plus the changed rows (see ChangeRecorder).
+// Threads: the event loop. During a background read, a storage thread uses the scanners.
 #ifndef SESHAT_NODE_MOVE_SENDER_HPP
 #define SESHAT_NODE_MOVE_SENDER_HPP
 
@@ -141,7 +142,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
           });
         });
   }
-  // Returns whether the rate limit delays the next batch of rows. If `rate_limit_mb_per_sec` is 0, the limit
+  // Returns whether the rate limit delays the next batch of rows. If `mb_per_sec` is 0, the limit
   // adapts to client latency.
   [[nodiscard]] bool is_rate_limited(std::uint64_t mb_per_sec) {
     return rate_limiter_.must_pause(now_ms(), mb_per_sec,
@@ -179,7 +180,6 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   }
 
   const std::uint64_t move_number_;
-  // The shard to which `pending_step_` is proposed.
   GroupId pending_step_shard_;
   std::string pending_step_;  // the encoded MoveStep that is being proposed; empty if there is none
   // Whether the leader may delay `pending_step_` until key locks are released.
@@ -236,7 +236,7 @@ class MoveSender final : public MoveTask {
   // is blocked even if changes remain.
   static constexpr int kMaxCatchUpRounds = 8;
 
-  // The state of the moving keys, as last proposed: open to clients, closed (their requests wait),
+  // The state of the moving keys, as last proposed: open to clients, blocked (their requests wait),
   // or completely copied to the target shard.
   enum class MovingKeysState : std::uint8_t { kOpen, kBlocked, kComplete };
 
@@ -289,9 +289,7 @@ class MoveSender final : public MoveTask {
       set_keys_blocked(true);
     }
   }
-  // Returns whether the source shard may give up the moving keys now. It must keep its last keys
-  // while it stores two-phase commit decisions that other shards need, because the cluster may
-  // discard a shard that has no keys.
+  // Returns whether the source shard may give up the moving keys now. The cluster may discard a shard that has no keys. So the source must keep its last keys while it stores two-phase commit decisions that other shards need.
   [[nodiscard]] bool can_source_release_keys() const {
     return store_.access_state(plan_.from).current()->committed.empty() ||
            !(store_.routing().find_group(plan_.from)->keys() - plan_.keys).empty();
@@ -365,9 +363,7 @@ class MoveSender final : public MoveTask {
                            {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = plan_.keys});
   }
 
-  // Reads the next batch of rows from a snapshot of the source shard. The target shard gets the
-  // versions of each row in order. Client writes that were already sent are older than this
-  // snapshot, and those sent next are at least as new.
+  // Reads the next batch of rows from a snapshot of the source shard. Changes that were already sent are older than this snapshot, and the changes sent next are at least as new. So the target shard gets the versions of each row in order.
   void read_next_rows() {
     report_.percent = row_scanner_.progress_percent();
     has_queued_changed_rows_ = false;
@@ -376,9 +372,7 @@ class MoveSender final : public MoveTask {
              row_scanner_.read_garbage_rows(map, pending_rows_, garbage_rows_);
     });
   }
-  // Queues the rows that clients have changed for sending, followed by the garbage rows, which list
-  // collection pages to delete. The order matters: the target follows the links in these pages to
-  // delete them, so it needs their final contents first.
+  // Adds the changed rows to `pending_rows_`, and then the garbage rows. A garbage row tells the target to delete pages of a collection. The target finds these pages by following their links, so it needs their final contents first.
   void queue_changed_rows() {
     has_queued_changed_rows_ = true;
     ChangeRecorder::Changes changes = change_recorder_.take_changes();
@@ -413,8 +407,7 @@ class MoveSender final : public MoveTask {
   LuaCodeScanner script_scanner_{is_target_new_};
   MovedRows pending_rows_;  // rows waiting to be sent
   MovedRows garbage_rows_;  // deletion markers of collection pages; not in pending_rows_ yet
-  std::map<GroupId, std::uint64_t>
-      last_sequence_by_shard_;  // sequence number of the last entry sent, by shard
+  std::map<GroupId, std::uint64_t> last_sequence_by_shard_;
   // The progress of the move, and its current problem, if any.
   MoveReport report_{plan_.number};
   std::uint64_t last_progress_ms_ = now_ms();

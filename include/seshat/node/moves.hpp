@@ -1,16 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/moves.hpp - the roles that one node plays in a move of keys.
+// seshat/node/moves.hpp - the tasks that a node runs when keys move between shards.
 //
-//   the sender that the map names     MoveSender (node/move_sender.hpp): copies the keys
-//   the leader of the system group    MoveFinisher: tells both shards the decision
-//   each replica of these shards      MoveFinisher: the same, if that leader has not done so in a second
-//   the leader of the losing shard    OldRowsReleaser, then UnownedRowsPurger: releases and deletes its rows
+//   node                               task               what it does
+//   the sender named in the shard map  MoveSender         copies the keys (node/move_sender.hpp)
+//   the leader of the system group     MoveFinisher       tells both shards the move's result
+//   each replica of the two shards     MoveFinisher       the same after 1 s, as a fallback
+//   the leader of the shard that ends  OldRowsReleaser    allows the old rows to be deleted
+//   up without the keys                UnownedRowsPurger  then deletes them
 //
-// The source keeps its rows until each reachable node with both shards has the new copy, but at
-// most for ten minutes or until its next move. Otherwise such a node would have neither, and
-// `seshat recover` could not keep these keys.
+// A node may replicate both shards, and lag behind in the target. If the source deleted its rows at
+// once, that node would have no copy of the keys, and `seshat recover` on it would lose them. So
+// the source keeps its rows until all such nodes that it can reach have the new copy. It waits at
+// most ten minutes, or until its next move.
 //
-// Threads: the loop.
+// Threads: the event loop only.
 #ifndef SESHAT_NODE_MOVES_HPP
 #define SESHAT_NODE_MOVES_HPP
 
@@ -71,14 +74,12 @@ class MoveFinisher final : public MoveTask {
   // The log entry that tells both shards how the key move has ended.
   MoveStep finish_step_;
   const std::uint64_t wait_started_ms_ = now_ms();
-  std::deque<GroupId>
-      shards_to_notify_;  // shards still to notify; the owner of the keys comes first
+  std::deque<GroupId> shards_to_notify_;  // the owner of the keys comes first
   const bool is_fallback_;
 };
 
 // Cleans up a shard after keys have moved to another shard. Once no node needs the shard's old copy
-// of those keys, this task lets the shard delete it. If the move was cancelled and the shard missed
-// that, this task tells the shard.
+// of those keys, this task lets the shard delete it. If the shard has missed the cancellation of a move, this task repeats the cancellation.
 class OldRowsReleaser final : public MoveTask {
  public:
   // Creates the task. `are_old_rows_needed(target)` must return whether some node still lacks the moved keys
@@ -393,24 +394,22 @@ class MoveRunner final : private MoveHost {
   const MoveTask::Environment task_environment_;
   const std::uint64_t process_token_;
   std::uint64_t rate_limit_mb_per_sec_ = node_.rate_limit_mb_per_sec;
-  std::function<Histogram()>
-      get_client_latencies_;  // returns client latencies; empty without a Redis server
+  std::function<Histogram()> get_client_latencies_;  // empty without a Redis server
   // The task that copies moving keys to their target shard; null unless this node sends them.
   std::shared_ptr<MoveSender> sender_;
   // The task that tells the source and target shards whether the move has succeeded.
   std::shared_ptr<MoveFinisher> finisher_;
-  // Finishes a decided key move if this node does not lead the system group, but the source or
-  // target shard still waits for the decision.
+  // Does the work of `finisher_` on a node that does not lead the system group. It exists only while the source or target shard waits for the move's result.
   std::shared_ptr<MoveFinisher> fallback_finisher_;
   // For each shard, the task that deletes the rows of keys that the shard does not own.
   std::map<GroupId, std::shared_ptr<UnownedRowsPurger>> purgers_;
   // For each shard, the task that lets it delete its old rows after keys have moved.
   std::map<GroupId, std::shared_ptr<OldRowsReleaser>> old_rows_releasers_;
-  // Number of the last move that this node reported as received.
+  // The last move for which this node has reported that it has the moved keys.
   std::uint64_t last_received_move_ = 0;
   // The shard map's epoch at the last call of announce_shard_map().
   std::uint64_t announced_map_epoch_ = 0;
-  // Number of the last move whose result this node reported as sender.
+  // The last move for which `sender_` has reported success or failure.
   std::uint64_t last_reported_move_ = 0;
 };
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/open.hpp - a node as the daemon runs it: over RocksDB, gRPC and the system's clocks.
+// seshat/node/open.hpp - opens the daemon's node, with RocksDB, gRPC and the system's clocks.
 //
 //   Config ──> open_node() ──> open_storage()  store.hpp: RocksDB ┐
 //                              open_network()  peer.hpp: gRPC     ├──> Node::start

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/open_node.hpp - the body of open_node() in node/open.hpp: settings for node.hpp.
+// seshat/node/open_node.hpp - defines open_node(), which node/open.hpp declares.
 //
-// Threads: see open_node(). Needs: node.hpp. Neither RocksDB nor gRPC.
+// Threads: see open_node(). Needs: node.hpp, but not RocksDB or gRPC.
 #ifndef SESHAT_NODE_OPEN_NODE_HPP
 #define SESHAT_NODE_OPEN_NODE_HPP
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/raft_recorder.hpp - when each step of a log entry or of a client's request happened,
+// seshat/node/raft_recorder.hpp - records the time of each step of a log entry or a client request,
 // on this node and on others.
 //
 //   leader     Replica ──events──> [ ring of kMaxEvents ] ──> recorded_times(entry)
@@ -13,10 +13,10 @@
 // Clocks of different machines can't be compared. So other nodes report only durations, which their
 // own clocks have measured.
 //
-// Cost:    a look at each message that arrives; the rest only after start_recording(), or after another node
-//          has asked for times. A full ring forgets its oldest events, and recorded_times() then misses the
-//          first steps of old entries.
-// Threads: the loop.
+// Cost:    one check per incoming message. Events are recorded only after start_recording(), or
+//          when another node asks for timings. A full ring drops its oldest events, so
+//          recorded_times() may miss the first steps of old entries.
+// Threads: the event loop only.
 #ifndef SESHAT_NODE_RAFT_RECORDER_HPP
 #define SESHAT_NODE_RAFT_RECORDER_HPP
 
@@ -77,8 +77,7 @@ struct AnsweredRequest {
 struct PeerRoundTrip {
   NodeId id;
   std::uint64_t sent_us = 0;
-  // When the peer's reply arrived. For a write, this is the reply that confirms that the entry is
-  // on the peer's disk.
+  // When the peer's reply arrived. For a write, a reply counts only once the entry is on the peer's disk.
   std::uint64_t answered_us = 0;
   // How long the peer took to sync the entries and to reply, by its own clock. Both durations are 0
   // if the peer runs an older release that does not report them.
@@ -399,14 +398,12 @@ class RaftRecorder final : public RaftListener {
   // The number of recordings in progress. Raft events are stored only while it is above 0.
   std::size_t active_recordings_ = 0;
   std::vector<RecordedEvent> event_ring_;
-  std::size_t oldest_event_position_ =
-      0;  // position of the oldest event, once `event_ring_` is full
+  std::size_t oldest_event_position_ = 0;  // an index into `event_ring_`
   std::deque<TimedAppend> timed_appends_;
 
   std::map<std::uint64_t, RequestTimeline> traced_requests_;  // traced requests, by id
   std::uint64_t next_trace_id_ = 1;
-  RateLimiter trace_rate_limit_{
-      kMaxTracesPerSecond};  // limits detailed traces of forwarded requests
+  RateLimiter trace_rate_limit_{kMaxTracesPerSecond};
 };
 
 // =================================================================================================

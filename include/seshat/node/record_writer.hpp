@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/record_writer.hpp - the leader of the system group keeps its two records up to date.
+// seshat/node/record_writer.hpp - keeps the cluster's membership record and shard map up to date.
 //
-// It proposes one change at a time: of the members first, then of the map. It also names the node
-// that begins the SQL group.
+// The leader of the system group proposes one change at a time. Membership changes come before
+// shard map changes. The leader also chooses the node that bootstraps the SQL group.
 //
-// Threads: the loop.
+// Threads: the event loop only.
 #ifndef SESHAT_NODE_RECORD_WRITER_HPP
 #define SESHAT_NODE_RECORD_WRITER_HPP
 
@@ -38,7 +38,6 @@ class ClusterMetadataWriter {
 
   explicit ClusterMetadataWriter(Environment node) : environment_(std::move(node)) {}
 
-  // Sets this node's replica of the SQL group.
   void set_sql_replica(Replica& sql) { sql_replica_ = &sql; }
   // Proposes the next change of the membership record or the shard map, if one is needed. Call it
   // every tick while this node leads the system group and has loaded the latest applied records.
@@ -57,8 +56,7 @@ class ClusterMetadataWriter {
     propose_record(OperationType::kSetMembership, codec::encode(*next));
   }
   // Bootstraps the SQL Raft group if the membership record names this node as the group's first
-  // voter. Does nothing unless the other members' SQL logs are empty, because this node's disk may
-  // be an old copy with an outdated record. Call it every tick.
+  // voter. The record may be outdated if this node was started from an old copy of its disk. So the other members' SQL logs must be empty, too. Call it every tick.
   void maybe_bootstrap_sql_group() {
     if (sql_group_lacks_voters() &&
         membership_.record()->sql_founder == membership_.self().incarnation &&

@@ -7,7 +7,7 @@
 //   data group     ... 57 58 59                             ... 57 58 59 60: only node 1 votes
 //
 // The system group keeps no log, because its old entries could only bring back the old members.
-// Neither do the shards of a sharded cluster, because their rows are rewritten
+// The shards of a sharded cluster also drop their logs, because the recovery rewrites their rows
 // (kv/shards/recovered_shards.hpp).
 //
 // Threads: any; it blocks on the disk.
@@ -102,7 +102,7 @@ namespace recovery_detail {
 }
 
 // Plans the recovery of the SQL group. The group's Raft log is kept if this node's PostgreSQL
-// database can continue it without help from another node. Otherwise a new log begins, as after a
+// database can continue from that log without help from another node. Otherwise a new log begins, as after a
 // restore.
 [[nodiscard]] inline Result<void> plan_sql_recovery(const SurvivingNode& survivor, GroupId id,
                                                     ClusterMembership& record, RecoveryPlan& plan) {
@@ -142,7 +142,7 @@ namespace recovery_detail {
   return {};
 }
 
-// Plans to make this node the group's only voter, which commits all entries in its log.
+// Plans to make this node the group's only voter. All entries in the node's log then become committed.
 inline void plan_sole_voter(GroupId id, const SurvivingNode::Group& group, RecoveryPlan& plan) {
   const raft::Configuration alone{{plan.identity.id}, {}, {}};
   const Term term{group.log.hard_state.term.value + 1};

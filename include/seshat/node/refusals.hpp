@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/refusals.hpp - the errors with which a node refuses a request.
 //
-// Threads: the loop.
+// Threads: the event loop only.
 #ifndef SESHAT_NODE_REFUSALS_HPP
 #define SESHAT_NODE_REFUSALS_HPP
 

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/shard.hpp - one data shard on one node: a Raft group, its keys, and the duties of its
-// leader.
+// seshat/node/shard.hpp - one data shard on one node: a Raft group, its keys, and key expiry.
+//
 //   propose(operation) ── stamped by the leader's clock ──> Replica ──> KeyValueStateMachine
 //   tick()             ── expired keys ──> an operation that removes them
 //
-// Threads: the loop. Needs: cluster/replica.hpp, kv.hpp, store/storage.hpp.
+// Threads: the event loop only. Needs: cluster/replica.hpp, kv.hpp, store/storage.hpp.
 #ifndef SESHAT_NODE_SHARD_HPP
 #define SESHAT_NODE_SHARD_HPP
 
@@ -110,8 +110,7 @@ class Shard final : public Group {
     status.digests = state_machine_.digests().recent_digests();
     status.received_move = last_received_move();
   }
-  // Returns the number of the latest move (a transfer of keys between shards) whose rows this
-  // replica has received completely.
+  // Returns the number of the latest key move for which this replica has received all rows.
   [[nodiscard]] std::uint64_t last_received_move() const {
     const Ownership& own = *access_state().current()->ownership;
     return own.role == Ownership::Role::kReceiving && !own.is_closed ? own.move - 1 : own.move;
@@ -124,9 +123,7 @@ class Shard final : public Group {
   }
   // The longest time that a client's SCAN iteration is assumed to take.
   static constexpr std::uint64_t kMaxScanDurationMs = 15 * 60'000ULL;
-  // Returns whether this node may have led the shard in the last `ms` milliseconds. If the shard
-  // had received any write before this node stepped down, `ms` is raised to at least
-  // kMaxScanDurationMs. See ReplicatedStore::was_master_within.
+  // Returns whether this node may have led the shard in the last `ms` milliseconds. A client's SCAN may outlast the leadership. So `ms` is raised to at least kMaxScanDurationMs, unless the shard had no writes before this node stepped down. See ReplicatedStore::was_master_within.
   [[nodiscard]] bool has_led_within(std::uint64_t ms) const {
     const std::uint64_t ago_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
     // A restarted node does not know whether it was the leader, so it assumes so for a minute.
@@ -157,12 +154,11 @@ class Shard final : public Group {
   }
   // Returns the work of all entries applied since startup, in the unit of max_steps_per_write.
   [[nodiscard]] std::uint64_t total_work_steps() const { return state_machine_.total_work_steps(); }
-  // Starts to collect the keys that gain elements, for blocked clients (BLPOP). Returns false if
-  // collecting starts too late for the log entries that are being applied right now.
+  // Starts to collect ready keys: keys that gain elements, and so may unblock a client (BLPOP). Returns false if the log entries that are being applied right now will be missed.
   [[nodiscard]] bool start_tracking_ready_keys() {
     return state_machine_.ready_key_reports().enable_reporting();
   }
-  // Returns and clears the collected keys that have gained elements, for waking blocked clients.
+  // Returns and clears the collected ready keys.
   [[nodiscard]] ReadyKeys take_ready_keys() {
     return state_machine_.ready_key_reports().take_reports_up_to(raft().last_applied());
   }
@@ -172,12 +168,11 @@ class Shard final : public Group {
     return state_machine_.change_reports().enable_reporting();
   }
   [[nodiscard]] ChangedKeys take_changed_keys();
-  // Stops collecting changed keys for client-side caches.
   void stop_tracking_changed_keys() { state_machine_.change_reports().disable_reporting(); }
   [[nodiscard]] ChangedUsers take_changed_users() {
     return state_machine_.user_changes().take_changes();
   }
-  // Returns the internal id of each Redis database. RocksDB keys contain this id instead of the
+  // Returns the storage number of each Redis database. RocksDB keys contain this number instead of the
   // index that SELECT uses.
   [[nodiscard]] const DatabaseStorageNumbers& database_numbers() const {
     return state_machine_.database_numbers();
@@ -278,11 +273,9 @@ class Shard final : public Group {
   LockQueue lock_queue_{state_machine_.access_state(), environment_.clock,
                         std::bind_front(&Shard::stamp_and_propose, this)};
   mutable LeaderClock leader_clock_;
-  // Schedules the scans that find and remove expired keys.
   ExpiryScheduler expiry_scheduler_;
   Term expiry_term_;  // the term in which expiry_scheduler_ was last used
   ApplyLag apply_lag_;
-  // Detects when the commit index does not advance although writes are pending.
   CommitStallDetector commit_stall_detector_;
   Index last_restored_index_;  // the end of the log when this node started
   // The time at which this node last was caught up with the leader, or last invalidated its
@@ -335,7 +328,7 @@ inline ChangedKeys Shard::take_changed_keys() {
   return changed;
 }
 
-// ---- Load ---------------------------------------------------------------------------------------
+// ---- Replication --------------------------------------------------------------------------------
 
 // Counts the other voters that have all committed entries. In a joint configuration, it counts the
 // old and the new voters separately and returns the smaller count.

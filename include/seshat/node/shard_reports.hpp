@@ -1,19 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/shard_reports.hpp - tells the clients of this node what the entries of a shard have
-// changed, also if the node has no replica of that shard.
+// seshat/node/shard_reports.hpp - tells this node's clients what has changed in a shard, even if
+// the node has no replica of that shard.
 //
-//   with a replica      Shard ──> gained keys, changed keys, events ──> clients of this node
-//                         │ on the leader
-//                         v
-//   without one        ShardReport ──> the same ──> clients of that node
+//   node with a replica   Shard ────────> ready keys, changed keys, events ──> its clients
+//                           │ sent by the leader
+//                           v
+//   node without one      ShardReport ──> ready keys, changed keys, events ──> its clients
 //
-// Clients that wait (BLPOP) need the gained keys, clients that cache values the changed keys, and
-// subscribers the events. A node asks for the first two in its status. It always gets events.
+// Blocked clients (BLPOP) need the ready keys: those that have gained elements. Clients that cache
+// values need the changed keys. Subscribers need the keyspace events. A node requests ready keys
+// and changed keys in its status message. It always gets the events.
 //
-// Guarantees: If a report about keys may be missing, all keys count as changed: when one is lost or
-//             late, when the leader changes, and when a replica comes or goes. Events are delivered
-//             at most once and in order, but may be lost, as published messages may.
-// Threads:    the loop.
+// Guarantees: If a report about keys may be missing, all keys count as changed. This happens when a
+//             report is lost or late, the leader changes, or the node gains or loses its replica.
+//             Events arrive in order and at most once. Like pub/sub messages, they may be lost.
+// Threads:    the event loop only.
 // Needs:      cluster/placement.hpp, cluster/publishing.hpp, node/groups.hpp.
 #ifndef SESHAT_NODE_SHARD_REPORTS_HPP
 #define SESHAT_NODE_SHARD_REPORTS_HPP
@@ -64,7 +65,7 @@ struct ShardReport {
 // Tells this node's clients which keys a shard has changed, even if the node has no replica of it.
 class ShardChangeNotifier final : public KeyChangeReports {
  public:
-  // Creates the reports for `shards`. Set `redirects` if clients use the Redis Cluster protocol.
+  // Creates the notifier for `shards`. Set `redirects` if clients use the Redis Cluster protocol.
   // Such clients subscribe on every master, so only the shard's leader delivers the keyspace events
   // of a sharded database.
   ShardChangeNotifier(Groups& shards, ClusterMember& cluster, PubSubRelay& publishing,
@@ -116,7 +117,7 @@ class ShardChangeNotifier final : public KeyChangeReports {
   void receive_report(std::string_view body);
   // Records which reports the node `from` requests in its status.
   void update_listeners(NodeId from, const NodeStatus& status);
-  // Handles a change of the shard's replicas or leader. Call it when Placement::refresh() has
+  // Handles a change of the shard's replicas or leader. Call it when Placement::refresh_shard_states() has
   // returned `id`.
   void on_placement_changed(GroupId id) {
     ShardState& group = state_of(id);
@@ -170,7 +171,7 @@ class ShardChangeNotifier final : public KeyChangeReports {
     std::uint64_t number = 0;            // sequence number of the last report
     std::uint64_t last_sent_at_ms = 0;
   };
-  // The state of the reports about one shard's gained and changed keys.
+  // The state of the reports about one shard's ready keys and changed keys.
   struct ShardState {
     WantedReports wanted_locally;  // the reports that the clients of this node need
     ReadyKeys gained;     // keys that have gained elements, until take_ready_keys() takes them
@@ -190,7 +191,7 @@ class ShardChangeNotifier final : public KeyChangeReports {
   };
 
   [[nodiscard]] ShardState& state_of(GroupId id) { return shard_states_.at(id.value); }
-  // Sets whether this node wants the kind of key report `what` for shard `id`. A node without a
+  // Sets whether this node wants one kind of key report from shard `id`. A node without a
   // replica of the shard announces the change in its next status.
   void set_report_wanted(GroupId id, bool WantedReports::* what, bool is_wanted) {
     const bool has_changed =

@@ -1,11 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/sql_group.hpp - the Raft group for SQL on one node. It implements sql/group.hpp.
 //
-// Every node with sql.enabled is a member. SQL may be enabled long after a cluster was founded, so
-// the group has no founding members. The system group names one node, which begins alone. Then
-// ClusterChanges adds the others.
+// Every node with sql.enabled is a member. SQL may be enabled long after a cluster was created, so the group has no initial members. The system group names one node to bootstrap it as the only voter. ClusterChanges then adds the other nodes.
 //
-// Threads: the loop, except for the functions of sql::Group.
+// Threads: the event loop only; any thread may call the functions of sql::Group.
 // Needs:   cluster/replica.hpp, node/sql_machine.hpp. The simulator for SQL uses it, too.
 #ifndef SESHAT_NODE_SQL_GROUP_HPP
 #define SESHAT_NODE_SQL_GROUP_HPP
@@ -76,8 +74,7 @@ class SqlGroup final : public Group, public sql::Group {
   void update_cluster_view(const raft::Configuration& roles,
                            const std::optional<ClusterMembership>& record, bool disk_low);
   // Lets the Raft replica do its pending work, and updates the sql::GroupView that other threads read.
-  // The view is also updated before any message is sent, because a vote or a leadership transfer
-  // gives up this node's lease.
+  // Sending a vote or a leadership transfer gives up this node's lease, so the view is also updated before any message is sent.
   void end_loop_iteration(bool /*holds_proposals*/) override {
     if (lease_was_used_.exchange(false)) (void)replica_->can_read_now({});  // keeps the lease alive
     publish_view();
@@ -219,8 +216,7 @@ class SqlGroup final : public Group, public sql::Group {
   }
   // Copies the leader, term and lease from Raft, so that other threads can read them.
   void publish_view();
-  // Runs the callbacks of await_replica_majority() whose log entries have reached a majority of nodes with a
-  // copy of the database.
+  // Runs the callbacks of await_replica_majority() that need not wait any longer.
   void notify_replication_waiters();
   // Updates the view after entries were applied. Notifies the listener, unless this node leads and
   // the WAL has merely continued on its timeline.
@@ -253,7 +249,6 @@ class SqlGroup final : public Group, public sql::Group {
   std::uint64_t leader_transfer_deadline_ms_ = 0;
   std::vector<NodeId> postgres_replicas_;
   std::vector<NodeId> leader_candidates_;
-  // The pending callbacks of await_replica_majority().
   std::deque<ReplicationWaiter> replication_waiters_;
 
   std::mutex listener_mutex_;
@@ -285,8 +280,7 @@ inline void SqlGroup::update_cluster_view(const raft::Configuration& roles,
   if (environment_.clock.now_ms() >= leader_transfer_deadline_ms_) view_.transfer_target.reset();
 }
 
-// Runs the callbacks of await_replica_majority() once a majority of the voters has a PostgreSQL database and
-// the awaited log entries. This node counts regardless of its Raft log, because the PostgreSQL
+// Runs each callback of await_replica_majority() once a majority of the voters has the awaited log entries. Only voters with a PostgreSQL database count. This node counts regardless of its Raft log, because the PostgreSQL
 // primary syncs its WAL before sending it.
 inline void SqlGroup::notify_replication_waiters() {
   std::unique_lock lock(mutex_);

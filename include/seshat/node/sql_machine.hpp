@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/sql_machine.hpp - the state machine of the SQL group: stores the WAL as rows.
 //
+//   row key (hex)                value
 //   00                           MachineState
 //   80                           WalMetadata
-//   81  NN NN NN NN NN NN NN NN  the Entry with this piece; NN = its number, big-endian
+//   81  NN NN NN NN NN NN NN NN  the sql::Entry with WAL piece number NN (big-endian)
 //
-// So compaction of the log and snapshots work as in every other group.
+// Because the WAL is stored as rows, log compaction and snapshots work as in every other group.
 //
 // Threads: see StateMachine.
 #ifndef SESHAT_NODE_SQL_MACHINE_HPP
@@ -94,7 +95,7 @@ class SqlStateMachine final : public StateMachine {
     return pieces;
   }
 
-  // Deletes all stored WAL and resets the log's state, so that a PostgreSQL database can begin a
+  // Deletes all stored WAL and resets the WAL metadata, so that a PostgreSQL database can begin a
   // new log.
   static void reset_wal(Batch& batch, const sql::WalMetadata& log) {
     for (std::uint64_t piece = log.first; piece < log.next; ++piece)
@@ -105,7 +106,7 @@ class SqlStateMachine final : public StateMachine {
  private:
   static constexpr std::string_view kWalLogKey = "\x80";
 
-  // Returns the row key of the WAL chunk with sequence number `piece`.
+  // Returns the row key of the WAL piece with the number `piece`.
   [[nodiscard]] static std::string wal_piece_key(std::uint64_t piece) {
     std::string key = "\x81";
     append_big_endian(key, piece, 8);

@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/state_check.hpp - checks whether the data of this node differs from that of others.
 //
-//   own digests ─────────────┐
-//   reports of other nodes ──┴──> compare_digests() ──> confirmed, a warning, or this node must stop
+//   this node's digests ─────┐
+//   reports of other nodes ──┴──> compare_digests() ──> confirm, warn, or stop this node
 //
-// Nodes of different releases are compared, too. So neither the rows of an entry nor their
-// hash may change without the cluster version (format/cluster_version.hpp).
+// A digest is a hash of the rows that a range of log entries has written. Nodes that run different
+// releases compare digests, too. So any change to these rows or to the hash function needs a new
+// cluster version (format/cluster_version.hpp).
 //
-// Threads: the loop. Needs: node/cluster_member.hpp.
+// Threads: the event loop only. Needs: node/cluster_member.hpp.
 #ifndef SESHAT_NODE_STATE_CHECK_HPP
 #define SESHAT_NODE_STATE_CHECK_HPP
 
@@ -170,7 +171,6 @@ class DivergenceDetector {
 
   Logger logger_;
   std::map<GroupId, GroupProgress> progress_by_group_;
-  // The number of comparisons in which the replicas' data differed.
   std::uint64_t difference_count_ = 0;
   // The earliest time at which another warning about differing replicas may be logged.
   std::uint64_t next_warning_ms_ = 0;

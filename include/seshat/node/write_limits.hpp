@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/write_limits.hpp - the limits of a write, which must suit every node that applies it.
+// seshat/node/write_limits.hpp - limits each write so that every node can apply it.
 //
-// Threads: the loop.
+// Threads: the event loop only.
 #ifndef SESHAT_NODE_WRITE_LIMITS_HPP
 #define SESHAT_NODE_WRITE_LIMITS_HPP
 
@@ -13,7 +13,7 @@
 
 namespace seshat {
 
-// Computes the limits of a write, which must suit every node that applies the write.
+// Computes the size, memory and CPU limits of a write, so that every node can apply it.
 class WriteLimits {
  public:
   static constexpr std::size_t kUnlimitedSize = std::size_t{1} << 31;
@@ -70,8 +70,7 @@ class WriteLimits {
   void attach_resource_limits(Operation& operation) const {
     if (is_set_or_delete(operation.type)) return;
     const std::uint64_t steps = limits_.max_steps_per_write;
-    // At cluster version 1.0, replace a very high work limit (max_steps) with the default, because
-    // release 1.0 relies on the work limit to bound the memory of an entry.
+    // Release 1.0 relies on the CPU limit (max_steps) to bound the memory that an entry uses. So at cluster version 1.0, replace a very high limit with the default.
     const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
     operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;

@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/address_book.hpp - the IP addresses at which other nodes may be found.
 //
-//   DNS, in the background ─────────┐
-//   the last address that worked ───┼──> candidates(), the most promising first
-//   the source of its connection ───┘
+//   DNS lookups, in the background ─────┐
+//   the last address that worked ───────┼──> candidate_ips(), the most promising first
+//   the address the peer connects from ─┘
 //
-// So nodes stay together if the name server is slow, is dead, or has yesterday's address. A wrong
+// With three sources, nodes still find each other if DNS is slow, down or outdated. A wrong
 // candidate does no harm, because the handshake and TLS check which node answers.
 //
 // Threads: any, and no call blocks. getaddrinfo() can't be cancelled, so each lookup has a detached
-//          thread. A name has one lookup at a time.
+//          thread. At most one lookup runs for each name.
 #ifndef SESHAT_PEER_ADDRESS_BOOK_HPP
 #define SESHAT_PEER_ADDRESS_BOOK_HPP
 
@@ -62,10 +62,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
 
   explicit AddressBook(Resolver resolver = resolve_host) : resolver_(std::move(resolver)) {}
 
-  // Returns the IP addresses to try for `addr`, which may be none yet, and refreshes the DNS
-  // lookup. `source` is the IP address from which the same node has connected to this one. It may
-  // belong to a proxy, so it is tried only after every second failure, or if no other address is
-  // known.
+  // Returns the IP addresses to try for `addr`, and refreshes the DNS lookup. The result is empty if no address is known yet. `source` is the IP address from which that node has connected to this node. Since `source` may belong to a proxy, it is tried only after every second failure, or if no other address is known.
   [[nodiscard]] IpAddresses candidate_ips(const std::string& addr, const std::string& source = {}) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];

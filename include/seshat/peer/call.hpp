@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/call.hpp - a single request to another node, outside the streams.
 //
-//   Peers::call ──> OutgoingCall ── CallRequest ──> IncomingCall ──> PeerEvents::on_call
-//   done <───────────────────────── CallReply ───── answer <──────── now, later, or never
+//   GrpcNetwork::call ──> OutgoingCall ── CallRequest ──> IncomingCall ──> PeerEvents::on_call
+//   done <─────────────────────────────── CallReply ───── answer <──────── now, later, or never
 //
-// A unary gRPC method, "/seshat.Peer/Call", on a connection of its own and without a handshake. The
-// request contains its sender, and the owner decides whether to accept it. Unknown nodes may call:
-// a node that wants to join does so before it is a member.
+// A call uses the unary gRPC method "/seshat.Peer/Call", on its own connection and without a
+// handshake. The request names its sender, and on_call decides whether to accept the request.
+// Unknown nodes may call, because a node must ask to join before it is a member.
 //
-// Guarantees: `done` is called exactly once and on time, even if gRPC does not release the call, or
-//             the channel ends.
-// Limits:     requests are small, at most kMaxIncomingCalls incoming calls run at once, and none longer
-//             than kMaxCallDurationMs.
+// Guarantees: `done` is called exactly once and on time, even if gRPC does not release the call or
+//             the GrpcNetwork is destroyed.
+// Limits:     a request has at most kMaxCallRequestSizeBytes. At most kMaxIncomingCalls incoming
+//             calls run at once, each for at most kMaxCallDurationMs.
 // Threads:    see peer.hpp. Needs: peer/core.hpp; libgrpc++.
 #ifndef SESHAT_PEER_CALL_HPP
 #define SESHAT_PEER_CALL_HPP

@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/core.hpp - the state that all streams and calls of a node share.
 //
-// They use gRPC's generic API with the encoding of peer/codec.hpp, and no generated code. gRPC uses
-// a call object (peer/reactor.hpp) until its on_done(). Core keeps the object alive until then, and
-// outlives them all.
+// Streams and calls use gRPC's generic API with the encoding of peer/codec.hpp, and no generated code. gRPC uses each call object (peer/reactor.hpp) until the object's on_done() runs. NetworkCore keeps the object alive until then, and outlives all such objects.
 //
 // Threads: see peer.hpp. Needs: peer/link.hpp, peer/reactor.hpp; libgrpc++.
 #ifndef SESHAT_PEER_CORE_HPP
@@ -54,7 +52,7 @@ inline constexpr const char* kHeartbeatsMethod = "/seshat.Peer/Heartbeats";
 inline constexpr std::size_t kMaxHelloSizeBytes = 16 * 1024;
 // The maximum number of incoming streams that have not finished their handshake.
 inline constexpr std::size_t kMaxPendingHandshakes = 16;
-inline constexpr std::size_t kMaxIncomingCalls = 16;  // limit of concurrent incoming calls
+inline constexpr std::size_t kMaxIncomingCalls = 16;  // at the same time
 inline constexpr std::size_t kMaxCallRequestSizeBytes = 16 * 1024;
 // The size limit of a call's messages. It is large because a reply may contain the membership
 // record.
@@ -124,7 +122,7 @@ class IncomingSnapshotStream;
 class OutgoingPeerStream;
 class OutgoingSnapshot;
 
-// A stream or call to another node that this node started and gRPC may still use.
+// An outgoing stream or call. It stays alive for as long as gRPC may use it.
 class OutgoingRpc {
  public:
   virtual ~OutgoingRpc() = default;
@@ -166,7 +164,7 @@ struct SnapshotWriterState {
 
 using PeerMap = std::map<NodeId, std::shared_ptr<Peer>>;
 
-// The state that all streams and calls share. It outlives the Peers object while the node still
+// The state that all streams and calls share. It outlives the GrpcNetwork while the node still
 // holds an `answer` callback of PeerEvents, or gRPC holds a call.
 struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   NetworkCore(PeerOptions peer_options, PeerEvents& events, const Logger& logger);
@@ -180,7 +178,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   // A counter that grows whenever `peers` is replaced, so that streams know when to look up their
   // Peer again.
   std::atomic<std::uint64_t> peers_version = 1;
-  // The gRPC completion queue, which the Listener creates. It outlives the Peers object if gRPC
+  // The gRPC completion queue, which the Listener creates. The queue outlives the GrpcNetwork if gRPC
   // can't release a call.
   std::shared_ptr<CallbackQueue> callback_queue;
   // The gRPC server, which incoming calls use until they end. It must be destroyed before the
@@ -204,8 +202,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   std::map<IncomingSnapshotStream*, std::shared_ptr<IncomingSnapshotStream>> incoming_snapshots;
   std::map<std::weak_ptr<SnapshotWriter>, SnapshotWriterState, std::owner_less<>> snapshot_writers;
   std::shared_ptr<ThreadPool> disk_threads;  // threads for disk I/O; null after shutdown
-  std::map<NodeId, IncomingPeerStream*>
-      accepted_streams;  // the newest accepted stream from each peer
+  std::map<NodeId, IncomingPeerStream*> accepted_streams;  // the newest one from each peer
   // When a fault was last logged. Further faults within a second are only counted.
   std::optional<std::uint64_t> fault_logged_at_ms;
   // The number of faults that rate limiting has kept out of the log since the last logged fault.
@@ -241,7 +238,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   }
   // Keeps an outgoing stream or call alive until unregister_stream(). Returns false during shutdown.
   [[nodiscard]] bool register_outgoing(const std::shared_ptr<OutgoingRpc>& call);
-  // Erases the stream `ended` from the map `kept`. This may destroy the stream, so call it only
+  // Erases a finished stream from its map. This may destroy the stream, so call this function only
   // after gRPC has released the stream.
   template <class Stream>
   void unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ended);
@@ -363,7 +360,7 @@ inline bool NetworkCore::register_outgoing(const std::shared_ptr<OutgoingRpc>& c
 template <class Stream>
 void NetworkCore::unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& kept,
                                     Stream* ended) {
-  // Keep this Core alive, because the stream `ended` may hold the last reference to it.
+  // Keep this NetworkCore alive, because the erased stream may hold the last reference to it.
   const std::shared_ptr<NetworkCore> self = shared_from_this();
   std::shared_ptr<Stream> last;
   const std::lock_guard lock(mutex);

@@ -156,8 +156,8 @@ inline std::shared_ptr<grpc::ServerCredentials> server_credentials(
   return std::make_shared<CApiServerCredentials<>>(grpc_ssl_server_credentials_create_with_options(
       grpc_ssl_server_credentials_create_options_using_config_fetcher(
           GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY, &fetch_certificate,
-          const_cast<ReloadablePeerSecurity*>(
-              &security))));  // NOLINT(*-const-cast): gRPC takes a void*
+          // NOLINTNEXTLINE(*-const-cast): gRPC takes a void*
+          const_cast<ReloadablePeerSecurity*>(&security))));
 }
 
 inline void add_secret(grpc::ClientContext& context, const PeerSecurity& security) {

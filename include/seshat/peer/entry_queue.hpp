@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/peer/entry_queue.hpp - the AppendEntries that wait for one peer.
+// seshat/peer/entry_queue.hpp - the send queue of AppendEntries messages for one peer.
 //
-// Consecutive messages of a group are merged while they wait, and split again to fit a frame. So a
-// slow link neither fills the queue with small messages, nor is blocked by a large one. The entries
+// Consecutive messages of a group are merged while they wait, so small messages do not fill the queue. Messages are split again to fit a frame, so a large one does not block a slow link. The entries
 // of a group keep their order, and the groups take turns.
 //
 // Threads: none inside.
@@ -46,7 +45,6 @@ class AppendEntriesQueue {
   [[nodiscard]] std::size_t size() const { return queue_.size(); }
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
   [[nodiscard]] const QueuedAppend& front() const { return queue_.front(); }
-  // Returns whether a message of `group` is queued.
   [[nodiscard]] bool has_message_for(GroupId group) const {
     return std::ranges::find(queue_, group, group_of) != queue_.end();
   }

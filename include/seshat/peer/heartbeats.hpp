@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/heartbeats.hpp - a second connection to a peer, so that load never delays heartbeats.
 //
-//   the stream           entries, entries, heartbeat, entries ──> IncomingPeerStream ──> on_frame
+//   main stream          entries, entries, heartbeat, entries ──> IncomingPeerStream ──> on_frame
 //   this connection                        its copy ────────────────^
 //
 // TCP delivers in order, so on a slow or lossy link a heartbeat can wait seconds behind entries.
-// While the stream has load, this connection carries copies of heartbeats, acknowledgements, votes
-// and the status (PeerLink::take_urgent_duplicates). Raft accepts duplicates, in any order.
+// While the main stream is busy, this connection carries copies of heartbeats, acknowledgements,
+// votes and the status (PeerLink::take_urgent_duplicates). Raft accepts duplicates, in any order.
 //
-// Its first frame has the token of the stream's handshake. It ends with the stream. If it fails
-// alone, the stream continues, and dials it again.
+// The first frame identifies the main stream, with a token from that stream's handshake. This
+// connection closes when the main stream ends. If only this connection fails, it is dialed again.
 //
 // Threads: see peer.hpp. Needs: peer/core.hpp; libgrpc++.
 #ifndef SESHAT_PEER_HEARTBEATS_HPP

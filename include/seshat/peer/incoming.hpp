@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/incoming.hpp - how incoming streams end; shared by peer streams and snapshots.
 //
-// gRPC wants exactly one Finish, no write in progress at that time, and no other call after it. So
-// a thread claims the stream before it calls gRPC and gives the claim back afterwards. The thread
-// that gives back the last claim of an ending stream calls Finish.
+// gRPC requires exactly one call of Finish. No write may be in progress then, and no other call may follow. So a thread pins the stream before it calls gRPC, and unpins it afterwards. Once the stream is ending, the thread that removes the last pin calls Finish.
 //
 // Threads: see peer.hpp. Needs: peer/core.hpp; libgrpc++.
 #ifndef SESHAT_PEER_INCOMING_HPP
@@ -60,7 +58,7 @@ class IncomingStream : public ServerStreamReactor {
     ++pin_count_;
     return true;
   }
-  // Undoes one try_pin(). Calls gRPC's Finish if the stream is ending and no other claim remains.
+  // Undoes one try_pin(). Calls gRPC's Finish if the stream is ending and no other pin remains.
   void unpin() {
     grpc::Status status;
     {

@@ -1,23 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/peer/link.hpp - the interface between the peer channel and its owner, and the state of one
-// peer.
+// seshat/peer/link.hpp - the options and callbacks of the peer network, and the state of one peer.
 //
-// PeerOptions and PeerEvents are the channel's interface to its owner. PeerLink has the state of
-// one peer that this node dials: a send queue, the schedule of dialing, and counters.
+// A node configures the network with PeerOptions, and receives its PeerEvents. PeerLink has the
+// state of one peer that this node dials: the send queues, the dialing schedule, and counters.
 //
-//   waiting ── is_dial_due() ──> dialing ── up() ──> up ── on_disconnected() ──┐
-//      ^                         └────── on_dial_failed(), on_handshake_refused() ────┤
-//      └─────────────────────────────────────────────────────────┘
+//   waiting ── is_dial_due() ──> dialing ── on_connected() ──> up ── on_disconnected() ──┐
+//      ^                            └────── on_dial_failed(), on_handshake_refused() ────┤
+//      └─────────────────────────────────────────────────────────────────────────────────┘
 //
 // Queue:    bounded, and empty while the peer is down, so that nothing stale is sent after a
 //           reconnect. Messages that do not fit are dropped and counted; Raft repeats them.
-// Order:    messages without log entries (heartbeats, votes, replies) go first. Entries keep their
-//           order, and so do forwarded requests. A large value is split into pieces, and small
-//           messages may go between them, so an urgent message waits for one piece at most.
-//           Published messages and each MessageKind have their own queue and share of a frame, so
-//           a flood of one kind delays no other.
-// Window:   other messages than urgent ones wait for room in peer/send_window.hpp. While the stream
-//           carries such messages, urgent ones are also copied for peer/heartbeats.hpp.
+// Order:    Raft messages without entries (heartbeats, votes, replies) are "urgent" and go first.
+//           Entries keep their order, and so do forwarded requests. A large value is split into
+//           pieces, so an urgent message waits for one piece at most. Pub/Sub and each MessageKind
+//           have their own queue and share of a frame, so a flood of one kind delays no other.
+// Window:   non-urgent messages wait for room in the send window (peer/send_window.hpp). While they
+//           flow, urgent messages are duplicated on a second connection (peer/heartbeats.hpp).
 // Time:     milliseconds, passed in by the caller.
 // Threads:  none inside; peer/stream.hpp calls a PeerLink under a lock. Needs: format/records.hpp.
 #ifndef SESHAT_PEER_LINK_HPP
@@ -54,11 +52,9 @@ namespace seshat::peer_detail {
 //   Frame{ AppendEntries without its entry's data, body_size_bytes }
 //   Frame{ piece }  Frame{ heartbeat }  Frame{ piece }  ...  ──> the complete AppendEntries
 //
-// PeerLink takes the value out of a message and sends it as pieces; the listener puts them
-// together. A frame that announces a body contains one message and nothing else.
+// PeerLink takes the value out of a message and sends it as pieces; FrameAssembler reassembles them. A frame that announces a large value contains one message and nothing else.
 //
-// Untrusted: a body that is too large or does not fit its message, or a piece without a body, ends
-// the stream.
+// Input is untrusted. The stream ends if a value is too large, if its message can't carry a value, or if a piece arrives unannounced.
 
 // Returns the data of the only entry in `message`, which can be sent in pieces. Returns null unless
 // the message has exactly one entry.
@@ -97,14 +93,12 @@ class FrameAssembler {
   explicit FrameAssembler(std::size_t max_body_size_bytes)
       : max_value_size_bytes_(max_body_size_bytes) {}
 
-  // Processes a received frame. Returns an ordinary frame unchanged. For a large value that arrives
-  // in pieces, returns nullopt until the last piece, and then the frame that announced the value,
-  // with the whole value attached.
+  // Processes a received frame. Returns an ordinary frame unchanged. While the pieces of a large value arrive, returns nullopt. After the last piece, returns the frame that announced the value, with the whole value attached.
   [[nodiscard]] Result<std::optional<Frame>> add_frame(Frame frame);
 
  private:
   const std::size_t max_value_size_bytes_;
-  std::optional<Frame> incomplete_frame_;  // the frame whose body is still incomplete
+  std::optional<Frame> incomplete_frame_;  // the frame that announced `partial_value_`
   std::string partial_value_;
 };
 
@@ -113,8 +107,7 @@ inline Result<std::optional<Frame>> FrameAssembler::add_frame(Frame frame) {
     const bool fits = !incomplete_frame_ && frame.body_size_bytes <= max_value_size_bytes_;
     if (!fits || !attach_large_value(frame, {}))
       return Error{"a frame with a body that it can't have"};
-    partial_value_.reserve(
-        frame.body_size_bytes);  // reserved pages take no memory until they are filled
+    partial_value_.reserve(frame.body_size_bytes);  // untouched pages take no memory
     incomplete_frame_ = std::move(frame);
     return std::optional<Frame>{};
   }
@@ -199,7 +192,7 @@ struct PeerOptions {
 };
 
 // The callbacks through which the network reports to its node. They run on network threads and on
-// the thread that calls flush(), at any time from Peers::start() until ~Peers() returns. Calls for
+// the thread that calls flush(), at any time from GrpcNetwork::start() until ~GrpcNetwork() returns. Calls for
 // one stream come one at a time; calls for different streams may be concurrent. Implementations
 // pass the event to their own thread and return.
 class PeerEvents {
@@ -318,10 +311,10 @@ class PeerLink {
 
   // ---- flow control, and duplicates for the heartbeat connection
   // Enables flow control, and the duplication of urgent messages on the heartbeat connection. Call
-  // it after up(), unless the peer runs release 1.0, which supports neither.
+  // it after on_connected(), unless the peer runs release 1.0, which supports neither.
   void enable_send_window() { send_window_.emplace(limits_.min_window_bytes); }
   // Records that the peer has acknowledged `total_bytes` (Frame::delivered_bytes). That frees room
-  // in the send window, so take() may return another frame.
+  // in the send window, so take_next_frame() may return another frame.
   void on_bytes_acked(std::uint64_t total_bytes, std::uint64_t now_ms) {
     if (send_window_) send_window_->on_bytes_acked(total_bytes, now_ms);
   }
@@ -346,7 +339,6 @@ class PeerLink {
   [[nodiscard]] std::optional<Frame> take_urgent_duplicates(std::uint64_t now_ms);
 
   // ---- the dialing schedule
-  // Returns whether it is time for the next connection attempt.
   [[nodiscard]] bool is_dial_due(std::uint64_t now_ms) const { return now_ms >= next_dial_at_ms_; }
   void clear_dial_delay() { next_dial_at_ms_ = 0; }
   // Records the time of a connection attempt.
@@ -390,13 +382,11 @@ class PeerLink {
   };
   // The number of send queues (lanes) for messages other than Raft's.
   static constexpr std::size_t kLaneCount = 9;
-  static constexpr std::size_t kEntriesLane =
-      kLaneCount;  // the lane number that represents entry_queue_
+  static constexpr std::size_t kEntriesLane = kLaneCount;  // stands for entry_queue_
   struct Heartbeat {
     PeerMessage message;
-    std::optional<std::uint64_t> first_seen_at_ms =
-        {};                        // when repeat_heartbeats() first saw `message`
-    std::uint64_t sent_at_ms = 0;  // roughly when `message` was last sent
+    std::optional<std::uint64_t> first_seen_at_ms = {};  // set by repeat_heartbeats()
+    std::uint64_t sent_at_ms = 0;                        // roughly when `message` was last sent
   };
 
   static constexpr std::size_t kFrameOverheadBytes = 64;  // estimated overhead of a frame
@@ -527,14 +517,14 @@ class PeerLink {
   // The large value that is being sent in pieces, or null. The rest of its message was sent first.
   std::shared_ptr<const std::string> large_value_;
   std::size_t large_value_sent_bytes_ = 0;
-  // The send queue (lane) from which the large message in `body_` was taken.
+  // The send queue (lane) from which `large_value_` was taken.
   std::size_t large_value_lane_ = kEntriesLane;
   // Whether the next frame carries small messages. They take turns with pieces of large values.
   bool sends_small_messages_next_ = true;
   std::optional<NodeStatus> status_;
   // Whether this node's status, which also serves as a keepalive, is waiting to be sent.
   bool is_status_due_ = false;
-  // Whether a frame has arrived from the peer whose receipt this node has not confirmed yet.
+  // Whether this node has received a frame from the peer, and has not confirmed that yet.
   bool must_confirm_receipt_ = false;
   // The sequence number of `status_`, the latest status of this node.
   std::uint64_t status_sequence_ = 0;
@@ -668,7 +658,7 @@ inline Frame PeerLink::take_small_messages(std::size_t& size_bytes, bool is_only
   return frame;
 }
 
-// Returns a frame with the next large message, without its value. The value moves to body_, to be
+// Returns a frame with the next large message, without its value. The value moves to large_value_, to be
 // sent in pieces.
 inline Frame PeerLink::begin_large_value() {
   Frame frame;
@@ -711,7 +701,7 @@ inline void PeerLink::move_first_to_frame(Lane& lane, Frame& frame) {
   lane.items.pop_front();
 }
 
-// ---- Copies -------------------------------------------------------------------------------------
+// ---- Duplicates ---------------------------------------------------------------------------------
 
 inline void PeerLink::tick(std::uint64_t now_ms) {
   if (!send_window_) return;

@@ -113,8 +113,7 @@ class IncomingPeerStream final : public IncomingStream,
     const std::lock_guard lock(outgoing_peer_->mutex);
     outgoing_peer_->link.on_frame_received();
   }
-  // Returns whether this node's outgoing stream has recently confirmed to the peer that the peer's
-  // frames arrive. If so, this incoming stream need not send a keepalive.
+  // Returns whether this node has recently acknowledged the peer's frames on its outgoing stream. If so, this incoming stream need not send a keepalive.
   [[nodiscard]] bool is_receipt_confirmed() {
     NodeId from;
     {
@@ -261,7 +260,7 @@ inline std::optional<std::string> IncomingPeerStream::receive_hello(Frame frame)
     peer_ = frame.hello->node_id;
     incarnation_ = frame.hello->incarnation;
   }
-  // Refuse a Hello that is meant for another node: it would replace its sender's existing stream.
+  // Refuse a Hello that is meant for another node: accepting it would replace the sender's existing stream to this node.
   if (const NodeId to = frame.hello->to; to != NodeId{} && to != core_->options.self) {
     send_hello_reply({false, "it is meant for node " + std::to_string(to.value), {}});
     return std::nullopt;
@@ -395,10 +394,10 @@ class Listener final {
  public:
   explicit Listener(std::shared_ptr<NetworkCore> core) : core_(std::move(core)) {}
 
-  // Starts to listen, and creates Core::callbacks. An error says why the address can't be used.
+  // Starts to listen, and creates NetworkCore::callback_queue. An error says why the address can't be used.
   [[nodiscard]] Result<void> start();
   // Ends all streams and connections, and returns when no new ones can arrive. Callbacks may still
-  // run afterwards, but they use only the shared Core, not this Listener.
+  // run afterwards, but they use only the shared NetworkCore, not this Listener.
   void stop();
   [[nodiscard]] int port() const { return port_.port_number(); }
 
@@ -410,8 +409,7 @@ class Listener final {
 
   void build_server();
   void start_accepting_connections();
-  // Asks gRPC for the next incoming call. Call CallbackQueue::register_call() first; the matching unregister_call()
-  // happens when the incoming call ends.
+  // Asks gRPC for the next incoming RPC. CallbackQueue::register_call() must run first. The matching unregister_call() runs when that RPC ends.
   void accept_next_call() {
     next_call_ = std::make_unique<ServerCall>([this](bool ok) { dispatch_call(ok); });
     grpc::ServerCompletionQueue* queue = core_->callback_queue->completion_queue();
@@ -426,7 +424,7 @@ class Listener final {
     core_->is_accepting_calls = false;
     core_->state_changed.notify_all();
   }
-  // Starts a Stream for the incoming call `arrival`, and stores the stream in `kept`. Refuses the
+  // Starts a Stream for an incoming call, and stores the stream in the map `kept`. Refuses the
   // call if the node is stopping or `limit` is reached.
   template <class Stream>
   void start_stream(std::unique_ptr<ServerCall> arrival,

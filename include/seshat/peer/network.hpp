@@ -2,11 +2,11 @@
 // seshat/peer/network.hpp - the connections to other nodes: the interface between node.hpp and
 // peer.hpp.
 //
-//   Node ──> Network ──┬── Peers (peer.hpp): gRPC
+//   Node ──> Network ──┬── GrpcNetwork (peer.hpp): gRPC
 //                      └── the simulator's network (tests/sim/streams.hpp)
 //
-// Threads: the owner (the event loop) makes every call. Messages from peers are reported to
-// PeerEvents (peer/link.hpp).
+// Threads: the event loop only, except for send_now(). Messages from peers are reported to
+//          PeerEvents (peer/link.hpp).
 // Needs:   cluster/replica.hpp, cluster/snapshot_io.hpp, peer/link.hpp. Not gRPC.
 #ifndef SESHAT_PEER_NETWORK_HPP
 #define SESHAT_PEER_NETWORK_HPP
@@ -43,10 +43,10 @@ class Network : public Transport, public SnapshotTransport {
   // Replaces the set of nodes to dial, and their addresses; this node itself is ignored. New peers
   // are dialed at once. Streams to and from removed peers end, and on_peer_down follows for each
   // that was up. A peer with a new address is dialed there after its old stream has ended, and its
-  // counters restart. Incoming streams are still accepted or refused by on_hello alone.
+  // counters restart. The set does not restrict which nodes may connect; only on_hello decides that.
   virtual void set_peers(const std::map<NodeId, std::string>& dial) = 0;
 
-  // Queues a forwarded request or reply; flush() sends it. Returns kLost if the stream is down or
+  // Queues a forwarded request or reply; flush() sends it. Returns kDropped if the stream is down or
   // its queue is full, and kTooLarge if the message exceeds the size limit. Queued messages may be
   // lost when on_peer_down is called. Unlike Raft messages, they are not sent again.
   virtual PeerLink::PushResult send_forwarded(NodeId to, Forwarded forwarded) = 0;

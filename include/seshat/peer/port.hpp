@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/port.hpp - accepts TCP connections on the peer port, and limits their number.
 //
-//   accept ──> unauthenticated ── mark_authenticated(): a call had the secret ──> trusted, until it ends
-//                 └── the port is full, or kAuthTimeout have passed ──> disconnected
+//   accept ──> unauthenticated ── a call has the secret (mark_authenticated) ──> authenticated
+//                 └── the port is full, or kAuthTimeout has passed ────────────> disconnected
 //
-// gRPC accepts any number of connections, and can't be told to close one. So this class accepts
-// them and hands them to gRPC, which owns and closes them. To disconnect one, it shuts the socket
-// down; gRPC then reads the end of the stream.
+// gRPC accepts any number of connections, and can't be told to close one. So PeerPort accepts the
+// connections and passes them to gRPC, which then owns and closes them. To end a connection,
+// PeerPort shuts its socket down; gRPC then reads the end of the stream.
 //
-// Bounds:  `max_connections`, counted until their owner has closed them. A new connection replaces
-//          an unauthenticated one (base/unauthenticated.hpp). If all are trusted, it waits in the
-//          kernel's queue.
-// Threads: one of its own, from start() to stop(). mark_authenticated(): any.
+// Bounds:  at most `max_connections`; each counts until gRPC has closed it. If the port is full, a
+//          new connection replaces an unauthenticated one (base/unauthenticated.hpp). If all are
+//          authenticated, the new connection waits in the kernel's queue.
+// Threads: one of its own, from start() to stop(). Any thread may call mark_authenticated().
 // Needs:   asio, POSIX. Not gRPC.
 #ifndef SESHAT_PEER_PORT_HPP
 #define SESHAT_PEER_PORT_HPP
@@ -53,7 +53,7 @@ class PeerPort {
     int max_unacknowledged_ms = 0;
     // Takes ownership of an accepted, non-blocking socket.
     std::function<void(int listener, int connection)> on_accepted;
-    // Called to report a problem. `what` describes it, and `from` is the address involved.
+    // Receives the description of a problem, and the remote address involved.
     std::function<void(std::string_view what, const std::string& from)> report_problem;
   };
 
@@ -65,7 +65,6 @@ class PeerPort {
   // Listens on all addresses of host:port. A wildcard host means IPv4 and IPv6. The error says why
   // none of them can be used.
   [[nodiscard]] Result<void> listen(const std::string& addr);
-  // Returns the TCP port number.
   [[nodiscard]] int port_number() const { return port_number_; }
   void start(Options options) {
     options_ = std::move(options);
@@ -182,8 +181,7 @@ inline void PeerPort::adopt_connection(int listener, Acceptors::Socket& socket) 
   close_overdue_connections();
 }
 
-// Returns whether another connection can be accepted now. If the port is three quarters full, it
-// closes an unauthenticated connection. Closing early keeps the kernel's accept queue short during
+// Returns whether another connection can be accepted now. Once three quarters of `max_connections` are in use, closes an unauthenticated connection. Closing early keeps the kernel's accept queue short during
 // a flood.
 inline bool PeerPort::make_room_for_connection() {
   const std::size_t limit = options_.max_connections;

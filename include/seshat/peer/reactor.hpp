@@ -1,20 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/peer/reactor.hpp - gRPC calls as objects with callbacks, all on one thread of the channel.
+// seshat/peer/reactor.hpp - gRPC calls as objects with callbacks that all run on one thread.
 //
 //   any thread       read, write, finish ──> gRPC ──> completion queue
 //   the callback thread                                 └──> on_read, on_written, on_done
 //
-// The callback thread polls the completion queue, and thus the sockets: the thread that a message
-// wakes also handles it. gRPC's own callback API has the same form, but runs at least two threads,
-// and a thread that takes an event from a socket first wakes another one to continue polling. With
-// few cores, this wake-up is a large part of the cost of a message.
+// The callback thread polls the completion queue, and thus the sockets. So an incoming message
+// wakes only one thread. gRPC's own callback API looks similar, but runs at least two threads.
+// There, a thread that gets a socket event first wakes another thread to continue polling. With few
+// cores, this extra wake-up is a large part of the cost of a message.
 //
-// Guarantees: one read and one write at a time for each call; their buffers live until the
-//             callback. Callbacks run one at a time, in the queue's order. on_done() is the last
-//             one, after all operations have ended and, for an incoming call, after the call has
-//             ended; the object may be destroyed in it.
-// Threads:    callbacks run on the callback thread and must not wait. read, write: any thread, as
-//             long as an operation or a add_ref() keeps the object alive.
+// Guarantees: each call has at most one read and one write in progress. Their buffers must live
+//             until the callback. Callbacks run one at a time, in the queue's order. on_done() runs
+//             last, once the call and all its operations have ended. It may destroy the object.
+// Threads:    callbacks run on the callback thread and must not block. Any thread may call read()
+//             and write(), as long as an operation or add_ref() keeps the object alive.
 // Needs:      libgrpc++ (the completion queue API).
 #ifndef SESHAT_PEER_REACTOR_HPP
 #define SESHAT_PEER_REACTOR_HPP
@@ -83,10 +82,9 @@ class CallbackQueue {
   // Schedules callback(ok) on the callback thread. The gRPC call that owns `callback` must have
   // called register_call(), and not yet unregister_call().
   void post(CompletionCallback& callback, bool ok);
-  // Registers a gRPC call, which keeps the queue open until the matching unregister_call(). Call it before
-  // the gRPC call's first operation. After close(), only a registered call may register another.
+  // Registers a gRPC call, which keeps the queue open until the matching unregister_call(). Registration must precede the gRPC call's first operation. After close(), only a registered call may register another.
   void register_call() { active_calls_.fetch_add(1); }
-  // Unregisters a gRPC call. After close(), the last call to leave shuts the queue down.
+  // Unregisters a gRPC call. After close(), unregistering the last one shuts the queue down.
   void unregister_call() {
     if (active_calls_.fetch_sub(1) == 1) completion_queue_->Shutdown();
   }
@@ -102,8 +100,7 @@ class CallbackQueue {
 
   std::mutex posted_mutex_;  // guards the members below
   std::vector<std::pair<CompletionCallback*, bool>> posted_callbacks_;
-  std::optional<grpc::Alarm>
-      alarm_;  // wakes the callback thread; set while posted_callbacks_ is not empty
+  std::optional<grpc::Alarm> alarm_;  // wakes the callback thread to run posted_callbacks_
 };
 
 // ---- Reactors -----------------------------------------------------------------------------------
@@ -204,7 +201,7 @@ class ClientStreamReactor : public StreamReactor {
  private:
   void on_last_ref_released() override { on_done(status_); }
 
-  // A mutex that shows ThreadSanitizer the order of consecutive reads. Callback::tag() does not
+  // A mutex that shows ThreadSanitizer the order of consecutive reads. CompletionCallback::tag() does not
   // suffice, because gRPC's first Read sets a flag in context_ after tag() has returned.
   std::mutex read_order_mutex_;
   std::unique_ptr<grpc::GenericClientAsyncReaderWriter> call_;

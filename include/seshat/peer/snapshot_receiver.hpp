@@ -1,18 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/snapshot_receiver.hpp - receives snapshots from other nodes.
 //
-//   kAwaitingOffer       until the offer arrives
-//   kAwaitingApproval       until the owner answers; it may refuse, or have the snapshot already
-//   kAwaitingWriter             until no other stream uses the writer
-//   kReceiving           until the last chunk is written
-//   kFinishing           until the writer has finished
-//   kComplete            the owner's reply ends the stream; it may also break in any earlier state
+//   kAwaitingOffer     until the offer arrives
+//   kAwaitingApproval  until the node answers the offer; it may refuse or already have the snapshot
+//   kAwaitingWriter    until no other stream uses the SnapshotWriter
+//   kReceiving         until the last chunk is written
+//   kFinishing         until the writer has finished
+//   kComplete          until the node's final reply ends the stream
+//
+// The stream may also break in any state.
 //
 // Flow:     the next chunk is read from gRPC after the previous one was written, so a slow disk
 //           slows down the sender.
-// Writer:   used by one thread at a time, never by a gRPC thread, and by one stream at a time. A
-//           new stream with the same writer ends the older one and waits until its last call has
-//           returned.
+// Writer:   only one stream and one thread use a writer at a time, and never a gRPC thread. If a
+//           new stream needs the same writer, it ends the old stream and waits for the writer.
 // Limits:   at most kMaxIncomingSnapshots at once. A chunk that comes before the offer, out of
 //           order, with a wrong checksum, or with invalid rows ends the stream.
 // Threads:  see peer.hpp. Needs: peer/core.hpp, format/snapshot_rows.hpp; libgrpc++.

@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/snapshot_sender.hpp - sends a snapshot to another node, on its own connection.
 //
-//   OutgoingSnapshot: the transfer            OutgoingSnapshotStream: one attempt
-//         tick() ── dials, if needed again ─>   ── SnapshotOffer ──────────>
-//                                               <─ kContinue after_key ─────
-//         schedule_next_read() ── rows, disk thread ──>  ── SnapshotChunk 1, 2, 3 ..>   at most 4 MB
-//                                               <─ kContinue received_chunk ─  unacknowledged
-//         done <─────────────────────────────   <─ kInstalled, kRefused ────
+//   OutgoingSnapshot: the transfer       OutgoingSnapshotStream: one attempt
+//     tick() ── dials or redials ──────>   ── SnapshotOffer ─────────────>
+//                                          <─ kContinue after_key ────────
+//     schedule_next_read() ── rows ────>   ── SnapshotChunk 1, 2, 3 ... ─>  at most 4 MB are
+//                                          <─ kContinue received_chunk ───  unacknowledged
+//     done <────────────────────────────   <─ kInstalled or kRefused ─────
 //
 // Retries:  after a broken connection, the next attempt starts 100 ms to 1 s later and continues
 //           after the last row that the receiver has.
-// Reader:   used by one thread at a time, never by a gRPC thread.
-// Memory:   the rows of at most kMaxRowBatchesInFlight + 1 reads for each transfer.
+// Reader:   one disk thread at a time uses the SnapshotReader; a gRPC thread never does.
+// Memory:   each transfer holds at most kMaxRowBatchesInFlight + 1 batches of rows.
 // Liveness: after it has answered the offer, the receiver sends something about twice per
 //           liveness timeout. A sender that has to wait (slow disk, rate limit) sends empty chunks.
 // Threads:  see peer.hpp. Needs: peer/core.hpp, format/snapshot_rows.hpp; libgrpc++.
@@ -126,11 +126,11 @@ class OutgoingSnapshot final : public SnapshotTransfer,
 
   const std::shared_ptr<NetworkCore> core_;
   const std::string addr_;
-  const std::string encoded_offer_;  // the encoded SnapshotOffer
+  const std::string encoded_offer_;
   const SnapshotTransferOptions options_;
   const std::size_t chunk_size_bytes_;
 
-  // Guards the members below. A OutgoingSnapshotStream's mutex may be locked while this one is held.
+  // Guards the members below. The mutex of `stream_` may be locked while this one is held.
   mutable std::mutex mutex_;
   SnapshotDone on_result_;  // the caller's callback; empty after it was called
   std::shared_ptr<SnapshotReader> reader_;
@@ -143,8 +143,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   std::string highest_resume_key_;  // the highest key after which the receiver has asked to resume
   // The reason to report if the transfer times out without progress.
   std::string last_failure_ = "nothing was heard from it";
-  std::int64_t
-      token_bucket_bytes_;  // the number of bytes that the rate limit allows to be sent now
+  std::int64_t token_bucket_bytes_;  // how many bytes the rate limit allows now
   std::uint64_t bucket_refilled_at_ms_;
   SnapshotProgress progress_;
 };
@@ -251,7 +250,7 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
   std::uint64_t last_write_at_ms_ = 0;
   std::string last_queued_key_;              // the next read of rows starts after this key
   bool are_all_rows_queued_ = false;         // the last rows are queued or sent
-  std::deque<SnapshotChunk> unsent_chunks_;  // unsent chunks; write_next_chunk() numbers them
+  std::deque<SnapshotChunk> unsent_chunks_;  // write_next_chunk() numbers them
   std::uint64_t sent_chunks_ = 0;
   std::uint64_t acknowledged_chunks_ = 0;
 };

@@ -6,16 +6,16 @@
 //         <───────────── HelloReply ────── answer
 //         ── Frame{messages} ────────────> on_frame       one frame for everything that is queued
 //         <──────────── Frame{} ──────────                keepalive, unless the
-//                                                         peer's own stream reports it
+//                                                         peer's own stream confirms receipt
 //
 // Writes:   one at a time on each stream; the buffer lives until on_written. No lock is held while
 //           a frame is encoded, or during calls to gRPC or PeerEvents.
 // Dialing:  each attempt has its own channel and connection, to an IP from peer/address_book.hpp.
 //           gRPC's backoff (up to 120 s) therefore never delays the next attempt, and a new stream
 //           never uses a dead connection.
-// Liveness: measured by PeerClock, so that a process that was stopped does not mistake its own
-//           pause for silence of its peers. The timer ticks rarely while all streams are up and
-//           nothing else is in progress, because waking an idle machine costs power and CPU time.
+// Liveness: timeouts use PauseIgnoringClock, so that a suspended process does not mistake its own
+//           pause for silence of its peers. Waking an idle machine costs power and CPU time. So the
+//           timer ticks rarely while all streams are up and nothing else is in progress.
 // Threads:  see peer.hpp.
 // Needs:    peer/core.hpp; libgrpc++.
 #ifndef SESHAT_PEER_STREAM_HPP
@@ -145,7 +145,7 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   std::uint64_t began_at_ms_;
   std::uint64_t last_received_at_ms_ = 0;
   std::uint64_t last_write_at_ms_ = 0;
-  // When this node last told the peer that the peer's frames arrive.
+  // When this stream last acknowledged the peer's frames.
   std::optional<std::uint64_t> last_ack_sent_at_ms_;
   // The id by which the heartbeat connection refers to this stream. It is 0 if the peer accepts no
   // heartbeat connection.
@@ -386,7 +386,7 @@ inline void OutgoingPeerStream::report_stream_ended(const std::string& reason) {
     events.on_peer_refused(peer_.id, refusal_);
   });
   const std::lock_guard lock(peer_.mutex);
-  peer_.stream = nullptr;  // Core still keeps this object alive
+  peer_.stream = nullptr;  // NetworkCore still keeps this object alive
 }
 
 }  // namespace peer_detail

@@ -4,19 +4,19 @@
 //   build the interpreter ──> save() ──> Image
 //   for each script: restore(image) ──> run ──> restore(image) ──> run ...
 //
-//   base                kScriptRegionOffset              end                           kMaxBytes
-//    │ Head, interpreter │ what the script made    │ free                        │
+//   base                           kScriptRegionOffset        end          kMaxBytes
+//    │ AllocatorState, interpreter │ the script's allocations │ free       │
 //
-// Every run starts from the same bytes. So no script can leave anything behind, and the memory that
-// one needs does not depend on earlier ones.
+// Every run starts from the same bytes. So no script can leave anything behind, and a script's
+// memory use does not depend on earlier scripts.
 //
-// The system may refuse the addresses (`ulimit -v`). With Arena::reserve(), a program finds this
-// out before it needs them.
+// The operating system may refuse to map the address space (`ulimit -v`). A program can call
+// Arena::reserve() to detect this at startup.
 //
-// Guarantees: The lower 32 bits of every address depend only on the calls made since the start.
-//             Lua hashes an address by these bits alone, so the order of a table whose keys are
-//             tables is the same on every node.
-// Threads:    one owner makes every call; reserve(): any.
+// Guarantees: The lower 32 bits of every address depend only on the sequence of calls to the arena.
+//             Lua hashes an address by these bits alone. So a table has the same iteration order on
+//             every node, even if its keys are tables.
+// Threads:    one owner makes every call, except that any thread may call reserve().
 // Copy:       this file alone; it needs mmap() and the standard library.
 #ifndef SESHAT_SCRIPT_ARENA_HPP
 #define SESHAT_SCRIPT_ARENA_HPP
@@ -59,8 +59,7 @@ class Arena {
   // Frees all blocks.
   void clear();
   // Allocates, resizes or frees a block, like a lua_Alloc. `old_size` is the size that was
-  // requested for `block`. Returns null if there is no room, which never happens if a block
-  // shrinks.
+  // requested for `block`. Returns null if there is no room. Shrinking a block never fails.
   [[nodiscard]] void* reallocate(void* block, std::size_t old_size, std::size_t size);
   // Makes all later allocations start at kScriptRegionOffset. Returns false if the interpreter has already
   // grown beyond it.
@@ -150,7 +149,6 @@ class Arena {
                                        : (size + kPageBytes - 1) / kPageBytes * kPageBytes;
   }
 
-  // Returns the allocator's bookkeeping data, which is stored at the start of the arena.
   [[nodiscard]] AllocatorState& allocator_state() const {
     return *reinterpret_cast<AllocatorState*>(base_);
   }
@@ -248,8 +246,7 @@ class Arena {
     *link = block;
   }
 
-  // Returns the offset at which the used memory ends, which excludes the free part of the last
-  // chunk. save() copies the memory up to this offset.
+  // Returns the offset at which the used memory ends. The free part of the last chunk does not count as used. save() copies the memory up to this offset.
   [[nodiscard]] Offset script_region_end() const {
     return allocator_state().chunk_end == allocator_state().end ? allocator_state().chunk
                                                                 : allocator_state().end;

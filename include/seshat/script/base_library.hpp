@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/base_library.hpp - Lua's basic functions and coroutines, sandboxed.
 //
-// Most come from Lua itself. This header replaces those that could catch what stops a script, show
-// an address, load bytecode, or run for long without being counted:
+// Most functions come from Lua itself. This header replaces those that could catch the error that
+// stops a script, reveal an address, load bytecode, or escape the script's work limit:
 //
-//   pcall xpcall coroutine.resume .wrap     stop the script again if it was stopped
+//   pcall xpcall coroutine.resume .wrap     rethrow the error that stops a script
 //   tostring                                shows the position in the arena, not an address
-//   load loadstring                         text only
-//   next pairs unpack tonumber              charge for their work
+//   load loadstring                         accept only source text
+//   next pairs unpack tonumber              charge their work to the work limit
 //   collectgarbage gcinfo                   do nothing
 //
 // print, dofile, loadfile and newproxy do not exist, as in Redis.
@@ -68,7 +68,6 @@ inline void push_as_text(lua_State* lua, int index) {
 
 namespace base_library {
 
-// Implements Lua's tostring().
 inline int tostring(lua_State* lua) {
   luaL_checkany(lua, 1);
   push_as_text(lua, 1);
@@ -77,7 +76,7 @@ inline int tostring(lua_State* lua) {
 
 // ---- Errors -------------------------------------------------------------------------------------
 
-// Replaces a Redis error table at the top of the stack with its `err` text, which pcall() returns.
+// Replaces a Redis error table at the top of the stack with its `err` text, so that pcall() returns a string.
 inline void unwrap_error_table(lua_State* lua) {
   if (!lua_istable(lua, -1)) return;
   lua_pushliteral(lua, "err");
@@ -158,9 +157,7 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
 // Compiles `text` and pushes the function, or the error message. Returns a Lua status code. Call
 // rethrow_if_stopped() afterwards.
 //
-// The operators ^, % and / are replaced before Lua sees the source, even for a syntax check. Lua
-// would otherwise fold constants with them. The addresses of later objects depend on how many
-// constants are equal, and must be the same on every node.
+// The operators ^, % and / are replaced before Lua sees the source, even for a syntax check. Otherwise, Lua would evaluate constant expressions itself, with results that can differ between platforms. Equal constants are stored once, so even the addresses of later objects could differ between nodes.
 //
 // The garbage collector stops until the text is compiled. Otherwise, Lua 5.1.5 may free the name of
 // the chunk too early.
@@ -227,7 +224,7 @@ inline std::uint64_t key_identity(lua_State* lua, int index) {
 }
 
 // Implements next(). A traversal of a large table is charged to the script's work limit when it
-// begins, for all slots at once. A call that does not continue a traversal is charged as a new one,
+// begins, for all slots at once. A call that does not continue a traversal is charged as a new traversal,
 // because a script could repeat a call that skips many empty slots.
 inline int next(lua_State* lua) {
   constexpr std::size_t kMaxSmallTableSlots = 256;
@@ -415,7 +412,7 @@ inline int create_coroutine(lua_State* lua) {
   return 1;
 }
 
-// Implements coroutine.resume_with_arguments().
+// Implements coroutine.resume().
 inline int resume_coroutine(lua_State* lua) {
   lua_State* const thread = lua_tothread(lua, 1);
   luaL_argcheck(lua, thread != nullptr, 1, "coroutine expected");

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/elementary.hpp - exp, log, sin and others, with the same result on every machine.
 //
-// The functions of the C library differ in the last digit between versions and processors, which
-// replicas must not. These compute with pairs of doubles, about 31 digits, and round once at the
-// end. They use only +, -, *, /, sqrt and fma, whose results IEEE 754 defines.
+// Replicas must compute identical results, but the C library's results differ in the last digit
+// between versions and processors. The functions here compute with pairs of doubles, about 31
+// digits, and round once at the end. They use only +, -, *, /, sqrt and fma, whose results IEEE 754
+// defines.
 //
 // sin, cos and asin take about 0.3 us, the others a few microseconds. Beyond 10^15, sin, cos and
 // tan are not exact, but still the same everywhere.
@@ -27,7 +28,6 @@ namespace seshat::script::elementary {
 struct DoubleDouble {
   double high = 0;
   double low = 0;
-  // Returns the nearest double.
   [[nodiscard]] double to_double() const { return high + low; }
 };
 
@@ -80,14 +80,14 @@ inline constexpr double kInfinity = std::numeric_limits<double>::infinity();
 inline constexpr double kExpOverflowAbove = 710;
 inline constexpr double kExpUnderflowBelow = -746;
 
-// Returns e^x, which must not overflow. Splits x into k * log 2 + r, and computes e^r as
+// Returns e^x. The result must not overflow. Splits x into k * log 2 + r, and computes e^r as
 // (e^(r/256))^256.
 inline DoubleDouble double_double_exp(DoubleDouble x) {
   constexpr int kHalvings = 8;
   const double k = std::nearbyint(x.high / kLn2.high);
   DoubleDouble r = x - DoubleDouble{k, 0} * kLn2;
   r = {std::ldexp(r.high, -kHalvings), std::ldexp(r.low, -kHalvings)};
-  // Sum the Taylor series without its leading 1, which would cost precision.
+  // Sum the Taylor series without its leading 1. Adding the 1 now would lose precision.
   DoubleDouble term = r;
   DoubleDouble sum = r;
   for (int i = 2; i <= 10; ++i) {
@@ -222,7 +222,6 @@ inline ReducedAngle reduce_angle(double x) {
           static_cast<int>(std::fmod(k, 4) + 4) % 4};
 }
 
-// Returns the sine of `angle` in double-double precision.
 inline DoubleDouble double_double_sin(const ReducedAngle& angle) {
   const DoubleDouble result =
       angle.right_angles % 2 == 0 ? sin_near_0(angle.remainder) : cos_near_0(angle.remainder);

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/interpreter.hpp - a sandboxed Lua 5.1 that runs scripts as Redis does.
 //
-//   run(script, commands, reply) ──> Stop::kNone: the reply was appended
-//                                └─> another:     the script was stopped; discard its changes
-//   load_library(library, reply) ──> the functions that it registers; run() calls them
+//   run(script, commands, reply) ─┬─> StopReason::kNone: the reply was appended
+//                                 └─> any other reason:  the script was stopped; discard its writes
+//   load_library(library, reply) ───> the functions that the library registers; run() calls them
 //
 // The result depends on nothing but the script, its keys and arguments, the seed, and the replies
 // of its commands:
@@ -14,10 +14,9 @@
 //   numbers    operators whose results depend on the processor are replaced (operators.hpp)
 //   the rest   no clock, files, bytecode or real collectgarbage(); weak tables are strong
 //
-// A script is compiled once, and the memory is saved. Each run begins by copying it back, which
-// takes a few microseconds.
-// A library is also loaded once. A call of its functions begins with the memory as it was after
-// that, so it can't see what an earlier call has changed.
+// A script is compiled once, and an image of Lua's memory is saved. Each run begins by restoring
+// that image, which takes a few microseconds. For a library, the image is saved after loading. So a
+// function call can't see what an earlier call has changed.
 //
 // Threads: one owner. Different interpreters may run at the same time.
 // Needs:   liblua5.1-c++.a, if SESHAT_WITH_LUA is defined; see script.hpp.
@@ -86,7 +85,7 @@ class Interpreter {
   Interpreter(const Interpreter&) = delete;
   Interpreter& operator=(const Interpreter&) = delete;
 
-  // Returns why the interpreter can't run scripts, or "" if it can. If there is a problem, no other
+  // Returns why the interpreter can't run scripts, or "" if it can. After an error, no other
   // function may be called.
   [[nodiscard]] std::string_view init_error() const { return init_error_; }
 
@@ -105,7 +104,7 @@ class Interpreter {
     runtime_.arena.release_excess_pages();
     return compiles;
   }
-  // The cost and result of the compilation that the last run(), compile() or load_library() needed. All
+  // The cost and result of compiling, as of the last run(), compile() or load_library(). All
   // fields except `was_cache_miss` are the same on every node.
   struct CompileResult {
     std::uint64_t steps = 0;  // cost of compiling, and for a library also of loading
@@ -151,20 +150,19 @@ class Interpreter {
   // A cache entry: an image of the interpreter's memory just after it has compiled a script.
   struct CachedScript {
     Arena::Image image;
-    // The value of `lru_clock_` when this entry was last used. The entry with the lowest is evicted.
+    // The value of `lru_clock_` when this entry was last used.
     std::uint64_t last_use_number = 0;
     Library library = {};
     // Names of the functions that have executed a write. "" stands for a plain script.
     std::set<std::string, std::less<>> writing_functions = {};
   };
 
-  // Returns the key of `script` in the cache of compiled scripts. The key tells scripts from
-  // libraries, because a script and a library may have the same body.
+  // Returns the key of `script` in the cache of compiled scripts. A script and a library get different keys, even if they have the same body.
   [[nodiscard]] std::string cache_key(const Script& script) const {
     return std::string{static_cast<char>(runtime_.version), script.function ? 'l' : 's'}.append(
         script.sha1);
   }
-  // Returns how much of a budget of `given` steps (simple Lua instructions) has been used.
+  // Returns how many steps have been used, if the initial budget was `given`.
   [[nodiscard]] std::uint64_t steps_used_of_budget(std::int64_t given) const {
     return static_cast<std::uint64_t>(given - std::max<std::int64_t>(runtime_.steps_left(), 0));
   }
@@ -187,8 +185,7 @@ class Interpreter {
   // again for each run; a library with a larger image is refused.
   static constexpr std::size_t kMaxImageBytes = 2 << 20;
   static constexpr std::size_t kMaxScriptCacheBytes = 16 << 20;  // total size of all cached images
-  // The memory limit while compiling. It is a constant, so that a node that compiles a script gets
-  // the same result as a node that cached the script earlier under other Limits.
+  // The memory limit while compiling. It does not depend on Limits. One node may have cached a script under earlier Limits while another compiles it now, and both must get the same result.
   static constexpr std::size_t kCompileMemoryBytes = 16 << 20;
   static constexpr std::int64_t kMaxCompileSteps = 10'000'000;
   // The lower step limit for compiling on a thread that must return quickly.
@@ -215,7 +212,7 @@ class Interpreter {
   std::uint64_t lru_clock_ = 0;
   std::uint64_t used_steps_ = 0;
   CompileResult last_compile_result_;
-  Library last_loaded_library_;  // the library that was loaded last
+  Library last_loaded_library_;
 };
 
 // =================================================================================================
@@ -234,9 +231,7 @@ inline int raise_unknown_global(lua_State* lua) {
 
 // Disables weak tables by making Lua ignore "__mode" in metatables. Lua recognizes that field by
 // the address of its interned string. This function changes the first character of the interned
-// string, so a script's "__mode" becomes a separate string with no special meaning. No lookup can
-// find the changed string, because it keeps its old hash, and the hash of its new content differs
-// in the lowest bit.
+// string, so a script's "__mode" becomes a separate string with no special meaning. The changed string keeps its old hash. Its new content hashes to another bucket, so no lookup can find it.
 inline void disable_weak_tables(lua_State* lua) {
   lua_pushliteral(lua, "__mode");
   const_cast<char*>(lua_tostring(lua, -1))[0] ^= 1;  // NOLINT: it is in our arena
@@ -525,7 +520,7 @@ inline const Interpreter::Library* Interpreter::load_library(std::string_view sh
   return compile_or_restore(script, false, reply);
 }
 
-// Runs the body of the compiled library, which puts its functions into Lua's registry. On failure,
+// Runs the body of the compiled library. The body puts the library's functions into Lua's registry. On failure,
 // appends an error to `reply` and returns false.
 inline bool Interpreter::load_functions(resp::Writer& reply) {
   std::string problem;

@@ -3,7 +3,7 @@
 //
 //   cjson.encode({1, 2, {a = cjson.null}})  ──>  [1,2,{"a":null}]
 //
-// Keys are written in the order of the table, which is the same on every node (arena.hpp). The
+// Keys are written in the table's iteration order, which is the same on every node (arena.hpp). The
 // settings of cjson, such as encode_max_depth(), last until the end of the script.
 //
 // Threads: those of the interpreter.
@@ -30,7 +30,7 @@ namespace seshat::script {
 
 namespace json_library {
 
-// The nesting limit for encoding and decoding, whose recursion must fit on a thread's stack.
+// The nesting limit for encoding and decoding. Both are recursive and must not overflow the stack.
 inline constexpr int kMaxDepth = 2000;
 
 inline constexpr std::uint64_t kStepsPerEscape = 8;
@@ -243,7 +243,6 @@ class Decoder {
                 static_cast<int>(token_offset_ + 1));
   }
 
-  // Makes the current token an error token with the message `problem`.
   void set_error_token(const char* problem) {
     token_type_ = kErrorToken;
     token_offset_ = position_;

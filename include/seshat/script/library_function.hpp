@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/script/library_function.hpp - what redis.register_function() says about a function.
+// seshat/script/library_function.hpp - the name, description and flags of a Redis function.
 //
 // Threads: none inside. Copy: this file alone; it needs only the standard library.
 #ifndef SESHAT_SCRIPT_LIBRARY_FUNCTION_HPP

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/math_library.hpp - the tables `math` and `bit`, with the same results everywhere.
 //
-// Functions whose results IEEE 754 defines are Lua's own; the others come from elementary.hpp.
-// math.random() returns the numbers of Redis for the same seed. Each script starts with a seed that
-// is part of the log entry.
+// If IEEE 754 defines a function's result, the standard implementation is used. The other functions
+// come from elementary.hpp. For the same seed, math.random() returns the same numbers as in Redis.
+// Each script starts with a seed that is part of the log entry.
 //
 // The operator `^` is in script/operators.hpp.
 //
@@ -67,7 +67,6 @@ inline int random(lua_State* lua) {
   return 1;
 }
 
-// Implements math.randomseed().
 inline int randomseed(lua_State* lua) {
   Runtime::of(lua).random.seed(static_cast<std::uint32_t>(integer_argument(lua, 1)));
   return 0;
@@ -118,7 +117,6 @@ inline int push_int32(lua_State* lua, std::uint32_t number) {
   return 1;
 }
 
-// Implements bit.tobit().
 inline int tobit(lua_State* lua) { return push_int32(lua, uint32_argument(lua, 1)); }
 // Implements bit.bnot().
 inline int bitwise_not(lua_State* lua) { return push_int32(lua, ~uint32_argument(lua, 1)); }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/msgpack_library.hpp - the table `cmsgpack`, as Redis has it: MessagePack.
 //
-// A table with the keys 1 to n becomes an array, every other a map. Functions become nil.
+// A table with the keys 1 to n becomes an array; other tables become maps. Functions become nil.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_MSGPACK_LIBRARY_HPP
@@ -61,7 +61,6 @@ inline void append_number(StringBuilder& out, double number) {
       out, 0xcb, std::bit_cast<std::uint64_t>(std::isnan(number) ? std::nan("") : number), 8);
 }
 
-// Appends `text` as a MessagePack string.
 inline void append_string(StringBuilder& out, std::string_view text) {
   const std::size_t size = text.size();
   if (size < 32) {
@@ -209,8 +208,7 @@ class Reader {
         static_cast<std::int64_t>(take_unsigned_integer(size) << unused_bits) >> unused_bits;
     lua_pushnumber(lua_, static_cast<double>(value));
   }
-  // Decodes a value whose type byte decode_by_type() does not handle, such as nil, a boolean or a
-  // float.
+  // Decodes the types that decode_by_type() does not handle itself, such as nil, booleans and floats.
   void read_other_type(std::uint8_t type) {
     switch (type) {
       case 0xc0:

@@ -3,8 +3,8 @@
 //
 //   x = a % b ^ 2    becomes    x = (("")["%"](a , (("")["^"](b , 2))))
 //
-// script/operators.hpp says why, and has the functions. They are looked up in an empty string,
-// because a script can neither hide nor change the methods of strings. Line numbers stay the same.
+// script/operators.hpp explains why, and defines the functions. They are looked up as methods of an
+// empty string, because a script can neither hide nor change those. Line numbers stay the same.
 //
 // This header ignores statements: it only has to find where operands begin and end (Lua 5.1 manual,
 // 2.5.6). It accepts any text, and leaves it to Lua to find the errors in the result.
@@ -49,14 +49,12 @@ class Lexer {
   [[nodiscard]] std::string_view token_text() const {
     return source_.substr(token_begin_, token_end_ - token_begin_);
   }
-  // Returns whether the current token is `symbol_or_keyword`.
   [[nodiscard]] bool token_equals(std::string_view symbol_or_keyword) const {
     return token_text() == symbol_or_keyword;
   }
   [[nodiscard]] std::size_t token_begin() const { return token_begin_; }
   // Returns the offset in the source at which the previous token ends.
   [[nodiscard]] std::size_t previous_token_end() const { return previous_token_end_; }
-  // Advances to the next token.
   void advance() {
     previous_token_end_ = token_end_;
     skip_spaces_and_comments();
@@ -104,10 +102,9 @@ class Lexer {
 
   std::string_view source_;
   TokenKind token_kind_ = TokenKind::kEnd;
-  // The offset in `source_` at which the current token begins.
+  // The following three are offsets in `source_`.
   std::size_t token_begin_ = 0;
   std::size_t token_end_ = 0;
-  // The offset in source_ at which the previous token ends.
   std::size_t previous_token_end_ = 0;
 };
 
@@ -149,7 +146,7 @@ class Rewriter {
   // The text that an edit adds to the source: a call's opening, comma or closing parenthesis, or a
   // semicolon between statements.
   enum class EditKind : std::uint8_t { kOpening, kComma, kClosing, kSemicolon };
-  // A change to the source text at offset `at`, made to turn operators into calls.
+  // A change to the source text, made to turn operators into calls.
   struct Edit {
     std::uint32_t offset;
     std::int32_t order;  // sort order among edits at the same offset
@@ -255,8 +252,7 @@ class Rewriter {
     add_edit(at, EditKind::kComma);
     add_edit(lexer_.previous_token_end(), EditKind::kClosing);
   }
-  // Records an edit of the source at offset `at`. Edits that open calls at the same offset sort in
-  // reverse order, because the outer call is found last but must be written first.
+  // Records an edit of the source at offset `at`. In a % b % c, two calls begin at the same offset. The outer call is found last but must be written first, so kOpening edits sort in reverse order.
   void add_edit(std::size_t at, EditKind edit_kind, char symbol = 0) {
     const auto order = static_cast<std::int32_t>(edits_.size());
     edits_.push_back({static_cast<std::uint32_t>(at),

@@ -1,15 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/operators.hpp - the operators ^, % and /, with the same results on every processor.
 //
-// Lua's own results depend on the machine, also where its compiler computes them from constants:
+// Lua's own results depend on the machine, even for constants that its compiler folds:
 //
 //   a ^ b   calls pow() of the C library, whose last digit varies
 //   a % b   is a - floor(a / b) * b, which compilers for ARM64 fuse into one step with one rounding
 //   0 / 0   is "-nan" on x86, and "nan" on ARM64
 //
-// So scripts call these functions instead (script/operator_calls.hpp). They compute what Redis
-// computes on x86, except for the last digit of some powers. Like the operators, they convert strings
-// and use metamethods. Their errors do not name the variable.
+// So scripts are rewritten to call the functions in this file (script/operator_calls.hpp). These
+// give the same results as Redis on x86, except for the last digit of some powers. Like the
+// operators, they convert strings to numbers and use metamethods. Unlike Lua's error messages,
+// theirs do not name the offending variable.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_OPERATORS_HPP
@@ -66,7 +67,7 @@ inline int divide(lua_State* lua) {
 
 }  // namespace operators
 
-// Installs the operator functions as string methods that pairs(string) does not list. Call it after
+// Installs the operator functions as string methods, hidden from pairs(string). Must be called after
 // make_globals_read_only().
 inline void install_operator_functions(lua_State* lua) {
   lua_getglobal(lua, "string");

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/patterns.hpp - the patterns of string.find, match, gmatch and gsub.
 //
-//   Matcher(lua, "key = value", "(%w+) = (%w+)").match(0) ──> end of the match; captures()
+//   Matcher(lua, "key = value", "(%w+) = (%w+)").match(0) ──> end of the match; push_captures()
 //
 // The language is that of the Lua 5.1 reference manual, §5.4.1. The matcher backtracks at every
 // `*`, `+`, `-` and `?`, so even a short pattern can take years. Therefore each attempt to match a
-// character is a step of the script.
+// character is charged to the script's work limit.
 //
 // Letters and digits are those of ASCII, whatever the locale is.
 //
@@ -80,7 +80,7 @@ class Matcher {
   static constexpr std::uint32_t kMatchAttemptsPerCharge = 256;
 
   // In the functions below, `from` is an offset in the subject and `at` an offset in the pattern.
-  // The functions up to close_capture() match the whole remaining pattern. The functions after it
+  // The functions up to close_capture() match the whole remaining pattern. The later functions
   // match a single pattern item.
 
   [[nodiscard]] std::size_t match_remaining_pattern(std::size_t from, std::size_t at) {

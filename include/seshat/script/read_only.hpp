@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/read_only.hpp - makes the globals and the tables of libraries read-only.
 //
-//   math (empty) ── metatable ──> __index ──> its contents, which scripts can't reach
+//   math (empty) ── metatable ──> __index ──> the backing table, which holds the real contents
 //                                 __newindex: "Attempt to modify a readonly table"
 //
-// Redis has changed Lua for this. Here, a read-only table is empty, so that every assignment calls
-// its metatable. Functions that ignore metatables are wrapped: those that write refuse the table,
-// and those that read get its contents.
+// Redis patches Lua for this. Here, a read-only table is empty, so that every assignment calls
+// __newindex. Scripts can't reach the backing table. Functions that ignore metatables are wrapped:
+// those that write raise an error, and those that read use the backing table.
 //
-// This is for the authors of scripts, who expect the errors of Redis. Scripts are kept apart by
-// other means: each run begins with the same memory (interpreter.hpp).
+// The purpose is to give script authors the same errors as in Redis. Isolation between scripts does
+// not depend on it, because each run begins with the same memory (interpreter.hpp).
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_READ_ONLY_HPP
@@ -61,14 +61,13 @@ inline int table_write_wrapper(lua_State* lua) {
 }
 
 // Calls a wrapped Lua function that reads a table, such as rawget(). If the first argument is a
-// read-only table, passes its hidden contents instead.
+// read-only table, passes its backing table instead.
 inline int table_read_wrapper(lua_State* lua) {
   if (try_push_metatable_field(lua, 1, kBackingTableKey)) lua_replace(lua, 1);
   return call_wrapped(lua);
 }
 
-// Replaces Lua's getmetatable(): returns the value's substitute metatable (kVisibleMetatableKey) if
-// it has one, and otherwise calls the original function.
+// Replaces Lua's getmetatable(). For a read-only table, hides the real metatable and returns the value under kVisibleMetatableKey. For other values, calls the original function.
 inline int getmetatable_wrapper(lua_State* lua) {
   return try_push_metatable_field(lua, 1, kVisibleMetatableKey) ? 1 : call_wrapped(lua);
 }
@@ -177,7 +176,7 @@ inline void make_globals_read_only(lua_State* lua) {
   lua_pop(lua, 3);
 }
 
-// Pushes the contents of the read-only table at `index`, so that the interpreter can change them.
+// Pushes the writable table that holds the contents of the read-only table at `index`.
 inline void push_backing_table(lua_State* lua, int index) {
   if (!read_only::try_push_metatable_field(lua, index, read_only::kBackingTableKey))
     raise_error(lua, "it is not read-only");

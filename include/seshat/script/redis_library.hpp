@@ -4,7 +4,7 @@
 // redis.call() raises the errors of commands, redis.pcall() returns them. An error is a table with
 // the field `err`.
 //
-// While a library is loaded, there is also redis.register_function(), and no command can be called.
+// While a library is being loaded, it can call redis.register_function(), but no commands.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_REDIS_LIBRARY_HPP
@@ -36,7 +36,7 @@ namespace seshat::script {
 inline constexpr const char* kRedisVersion = "7.4.7";
 inline constexpr int kRedisVersionNumber = 0x00070407;
 
-// The index in Lua's registry of the table that holds the loaded library's functions, by name.
+// An index in Lua's registry. The table stored there maps names to the loaded library's functions.
 inline constexpr int kFunctionsRegistryIndex = 2;
 
 namespace redis_library {
@@ -180,7 +180,6 @@ inline int set_protocol(lua_State* lua) {
 
 // ---- Others -------------------------------------------------------------------------------------
 
-// Implements redis.sha1hex().
 inline int sha1hex(lua_State* lua) {
   if (lua_gettop(lua) != 1) raise_redis_error(lua, "wrong number of arguments");
   const std::string_view text = string_argument(lua, 1);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/script/reply.hpp - replies of commands as values of Lua, and back.
+// seshat/script/reply.hpp - converts RESP replies to Lua values, and back.
 //
 //   redis.call():  ":1\r\n" ──> 1      "+OK\r\n" ──> {ok = "OK"}      "$-1\r\n" ──> false
 //   return value:  1 ──> ":1\r\n"      {1, 2, nil, 3} ──> 1 and 2     {err = "X y"} ──> "-X y\r\n"
@@ -84,7 +84,6 @@ class ReplyReader {
   }
 
  private:
-  // Parses a RESP integer. Returns 0 if `text` is invalid.
   [[nodiscard]] static std::int64_t parse_integer_or_zero(std::string_view text) {
     return resp::parse_integer(text).value_or(0);
   }
@@ -172,8 +171,7 @@ class ReplyBuilder {
   }
 
  private:
-  // The nesting limit for a script's reply. It must not exceed the nesting that the RESP parser
-  // accepts with resp::Limits::none(), because the reply is parsed again later.
+  // The nesting limit for a script's reply. The reply is parsed again later, so this must not exceed resp::Limits::none().max_nesting.
   static constexpr int kMaxDepth = 30;
 
   // Appends the Lua value at the top of the stack to the RESP reply.
@@ -292,7 +290,7 @@ class ReplyBuilder {
   resp::Writer& reply_;
   const std::size_t reply_start_offset_;
   const std::size_t max_bytes_;
-  // The bytes of the reply that were already charged to the script's execution budget.
+  // The bytes of the reply that were already charged to the script's work limit.
   std::size_t charged_bytes_ = 0;
 };
 

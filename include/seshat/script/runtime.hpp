@@ -1,18 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/runtime.hpp - counts what a running script uses, and stops it at its limits.
 //
-//   instructions ── hook ──> Runtime::spend_steps() <── charge_steps() ── library functions
-//   allocations  ───────────>     │
-//                                 └── nothing left: stop_script() ──> the script ends, whatever it catches
+//   instructions ── hook ──┬──> Runtime::spend_steps() <── charge_steps() ── library functions
+//   allocations  ──────────┘      │
+//                                 └── no steps left ──> stop_script(), which no script can catch
 //
-// A step is the time of a simple instruction, about 4 ns. Work that takes longer costs more: a
-// function of a library charges for what it does, an allocation for its size, and vm_costs.hpp
-// finds the few instructions that can take long by themselves. The count is the same on every node,
-// and so is the instruction at which a script is stopped.
+// A step is the time of a simple instruction, about 4 ns. Work that takes longer costs more steps.
+// A library function charges for its work, and an allocation for its size. vm_costs.hpp finds the
+// few instructions that can be slow. Every node counts the same steps, and so stops a script at the
+// same instruction.
 //
-// How a script is stopped: Lua calls the script's error handler for every error but "not enough
-// memory", and while a hook runs, that handler would not be counted. So stop_script() always fails an
-// allocation. Functions that catch errors (base_library.hpp) then call rethrow_if_stopped().
+// An ordinary error can't stop a script: Lua would call the script's error handler, and inside a
+// hook, that handler would run unmetered. Only "not enough memory" bypasses the handler, so
+// stop_script() makes an allocation fail. Functions that catch errors (base_library.hpp) then call
+// rethrow_if_stopped().
 //
 // Lua is compiled as C++: its errors are exceptions, and destructors run.
 //
@@ -52,8 +53,7 @@ inline constexpr std::size_t kMaxLuaStringBytes = 64 << 20;
 inline constexpr std::size_t kBytesPerStep = 32;
 // Scanning this many characters one by one costs one step.
 inline constexpr std::size_t kCharactersPerStep = 2;
-inline constexpr std::uint64_t kStepsToFormatNumber =
-    150;  // cost of converting a number to a string
+inline constexpr std::uint64_t kStepsToFormatNumber = 150;
 
 // Why a script was stopped.
 enum class StopReason : std::uint8_t {
@@ -61,7 +61,7 @@ enum class StopReason : std::uint8_t {
   kStepLimit,      // the script ran too long
   kMemoryLimit,    // the script needed too much memory
   kReplyTooLarge,  // the script's reply was too large
-  kAbortedByHost,  // the host aborted the script: Commands::call() returned false
+  kAbortedByHost,  // ScriptHost::call() returned false
 };
 
 // The interface through which a script runs Redis commands (redis.call) and logs (redis.log).
@@ -106,7 +106,7 @@ class Random {
   std::uint64_t state_ = 0x1234ABCD330E;
 };
 
-// The settings of cjson.
+// The settings of cjson. "Invalid numbers" are NaN and infinity, and other forms that JSON lacks.
 struct JsonSettings {
   enum class InvalidNumberEncoding : std::uint8_t { kRefused, kAllowed, kNull };
   int max_encode_depth = 1000;
@@ -119,8 +119,7 @@ struct JsonSettings {
   int sparse_array_ratio = 2;
   int always_dense_array_size = 10;
   bool keeps_encode_buffer = true;  // set by cjson.encode_keep_buffer(); has no effect
-  InvalidNumberEncoding invalid_number_encoding =
-      InvalidNumberEncoding::kRefused;  // how NaN and infinity are encoded
+  InvalidNumberEncoding invalid_number_encoding = InvalidNumberEncoding::kRefused;
   bool decodes_invalid_numbers = true;
 };
 
@@ -128,12 +127,10 @@ struct JsonSettings {
 // the cost of starting a table traversal only once, instead of for each key.
 class TraversalCursors {
  public:
-  // Returns whether `key` is remembered as the last key that a traversal of `table` has returned.
   [[nodiscard]] bool is_last_returned_key(const void* table, std::uint64_t key) const {
     return std::ranges::any_of(
         cursors_, [&](const Cursor& cursor) { return cursor.table == table && cursor.key == key; });
   }
-  // Remembers `key` as the last key that a traversal of `table` has returned.
   void set_last_returned_key(const void* table, std::uint64_t key) {
     const auto known =
         std::ranges::find_if(cursors_, [&](const Cursor& cursor) { return cursor.table == table; });
@@ -162,7 +159,7 @@ class Runtime {
   // its cost is multiplied by this number.
   static constexpr std::uint64_t kCallsPerCostSample = 8;
 
-  // Returns the Runtime of a Lua state, which Lua stores as the allocator's user data.
+  // Returns the Runtime that belongs to `lua`. The Runtime is stored as the allocator's user data.
   [[nodiscard]] static Runtime& of(lua_State* lua) {
     void* self = nullptr;
     (void)lua_getallocf(lua, &self);
@@ -309,8 +306,7 @@ class Runtime {
   [[nodiscard]] static bool is_large_allocation(std::size_t old_size, std::size_t size) {
     return size > kLargeAllocationBytes && !is_hash_part_allocation(old_size, size);
   }
-  // Returns the cost, in Lua instructions, of rehashing the table that is growing to `nodes` hash
-  // slots. Small tables cost nothing.
+  // Returns the cost of rehashing the table that is now growing. `nodes` is its new number of hash slots. Small tables cost nothing.
   [[nodiscard]] std::uint64_t steps_to_rehash(std::size_t nodes) const {
     const vm::Table* const table =
         nodes > vm::kMaxUnchargedChainLength ? vm::table_being_rehashed(current_thread_) : nullptr;
@@ -383,7 +379,6 @@ inline void finish_protected_call(lua_State* lua, bool has_caught) {
   return kStepsPerSegment * (1 + parts) + shorter.size() / kCharactersPerStep / 4;
 }
 
-// The cost of `a ^ b`.
 inline constexpr std::uint64_t kStepsPerExponentiation = 400;
 
 // ---- Arguments and results of library functions -------------------------------------------------
@@ -501,8 +496,7 @@ class StringBuilder {
   }
 
  private:
-  // Charges `size` more bytes to the script's memory and work limits. Stops the script if it
-  // exceeds either limit.
+  // Charges `size` more bytes to the script's memory and work limits. Stops the script if that exceeds either limit.
   void charge_bytes(std::size_t size) {
     constexpr std::size_t kNewBytesPerStep = 8;  // bytes per step of cost, page faults included
     if (size > kMaxLuaStringBytes - bytes_.size() ||

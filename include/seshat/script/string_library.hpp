@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/string_library.hpp - the table `string` of Lua 5.1.
 //
-// Lua's own functions are not used: they can run for hours without being counted, and depend on the
-// locale. string.dump() does not exist: scripts can't load bytecode.
+// Lua's own functions are not used: they depend on the locale, and can run for hours without being
+// charged to the work limit. string.dump() does not exist, because scripts can't load bytecode.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_STRING_LIBRARY_HPP
@@ -194,7 +194,6 @@ inline int gmatch_next(lua_State* lua) {
   return 0;
 }
 
-// Implements string.gmatch().
 inline int gmatch(lua_State* lua) {
   (void)string_argument(lua, 1);
   (void)string_argument(lua, 2);
@@ -236,8 +235,7 @@ inline void expand_replacement_string(lua_State* lua, const Match& match, String
   }
 }
 
-// Appends the replacement for one match of string.gsub(). The third Lua argument supplies it, and
-// may be a string, number, function or table.
+// Appends the replacement for one match of string.gsub(). The replacement comes from the third Lua argument: a string, number, function or table.
 inline void append_gsub_replacement(lua_State* lua, const Match& match, StringBuilder& out) {
   const int type = lua_type(lua, 3);
   if (type == LUA_TSTRING || type == LUA_TNUMBER) return expand_replacement_string(lua, match, out);
@@ -259,7 +257,6 @@ inline void append_gsub_replacement(lua_State* lua, const Match& match, StringBu
   lua_pop(lua, 1);
 }
 
-// Implements string.gsub().
 inline int gsub(lua_State* lua) {
   const std::string_view text = string_argument(lua, 1);
   std::string_view pattern = string_argument(lua, 2);
@@ -299,18 +296,18 @@ inline int gsub(lua_State* lua) {
 
 // ---- string.format() ----------------------------------------------------------------------------
 
-// One conversion specification of string.format(), such as "%-5.2f".
+// One specifier of string.format(), such as "%-5.2f".
 struct FormatSpecifier {
   std::array<char, 24> format{};  // printf() format, including the length modifier
   // The conversion character: 'f' for "%.2f".
   char type = '\0';
   bool has_precision = false;
-  unsigned precision = 0;  // the precision: 2 for "%.2f"
+  unsigned precision = 0;  // 2 for "%.2f"
 };
 
 [[nodiscard]] inline bool is_digit(char c) { return c >= '0' && c <= '9'; }
 
-// Parses the conversion that follows a "%", and advances `rest` past it.
+// Parses the specifier that follows a "%", and advances `rest` past it.
 inline FormatSpecifier parse_format_specifier(lua_State* lua, std::string_view& rest) {
   constexpr std::string_view kFlags = "-+ #0";
   const auto at = [&](std::size_t i) { return i < rest.size() ? rest[i] : '\0'; };
@@ -366,7 +363,7 @@ void append_with_snprintf(const FormatSpecifier& conversion, Value value, String
 // Formats the Lua argument at `index` for one specifier of string.format(), such as "%d".
 inline void append_formatted_argument(lua_State* lua, const FormatSpecifier& conversion, int index,
                                       StringBuilder& out) {
-  // "%s" without a precision copies a string of at least this size unchanged, bypassing printf().
+  // Strings of at least this size bypass printf() and are copied unchanged, unless "%s" has a precision.
   constexpr std::size_t kMinVerbatimBytes = 100;
   luaL_argcheck(lua, index <= lua_gettop(lua), index, "no value");
   const char type = conversion.type;

@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/script/string_table.hpp - replaces the table in which Lua stores each text once.
+// seshat/script/string_table.hpp - replaces Lua's table of interned strings.
 //
-// Lua 5.1 hashes at most 32 bytes of a text. The jobs of a queue often differ only in other bytes,
-// so each new one is compared with all earlier ones. Since the cluster version 1.1, the hash covers
-// the whole text, as in Redis.
+// Lua 5.1 hashes at most 32 bytes of a string. Long strings, such as the jobs in a queue, often
+// differ only in the other bytes. They then collide, and each new string is compared with all
+// earlier ones. Since cluster version 1.1, the hash covers the whole string, as in Redis.
 //
-// Lua has no option for this. The three functions below have the symbols of its module lstring, so
-// the linker leaves that module out. This needs Lua's static library. Interpreter checks that it has
-// worked. For entries of 1.0, and for any other interpreter in the program, they behave as Lua's own.
+// Lua has no option for this. Instead, three functions below define the same symbols as Lua's
+// lstring.c, so the linker omits that module. This requires Lua's static library; Interpreter
+// checks that the replacement is linked. The functions behave like Lua's own for log entries of
+// version 1.0, and for any other Lua state in the program.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_STRING_TABLE_HPP
@@ -38,7 +39,7 @@ inline vm::UserData* new_user_data(
     lua_State* lua, std::size_t size,
     const vm::Table* environment) asm("_Z13luaS_newudataP9lua_StatemP5Table");
 
-// The two "white" mark bits. Lua's garbage collector uses them in turn for unreached objects.
+// The two "white" mark bits. Lua's garbage collector marks unreached objects with one of them, and switches to the other in each cycle.
 inline constexpr std::uint8_t kGcWhiteBits = 3;
 
 // Returns Lua's internal global_State, which contains the string table.
@@ -107,8 +108,7 @@ template <class Object>
       continue;
     const bool was_garbage = (text->marked & ~global.current_white & kGcWhiteBits) != 0;
     if (was_garbage) text->marked ^= kGcWhiteBits;
-    // Charge for hashing and comparing the string. (The allocator charges for new strings.) If that
-    // exceeds the budget, the instruction hook stops the script.
+    // Charge for hashing and comparing the string. If that exceeds the budget, the instruction hook stops the script. New strings are charged by the allocator instead.
     if (version >= ClusterVersion::k1_1) (void)runtime->spend_steps(2 * (size / kBytesPerStep));
     return text;
   }

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/script/struct_library.hpp - the table `struct`, as Redis has it: C structures as texts.
+// seshat/script/struct_library.hpp - the table `struct`, as Redis has it: packs binary data.
 //
 //   struct.pack(">I2 s", 258, "ab")  ──>  01 02 61 62 00
 //
 //   b B  h H  i I  l L  T   integers of 1, 2, 4 (or n), 8 and 8 bytes; upper case: unsigned
 //   f d                     floating point
-//   s  cn                   a text that ends with a zero; n characters (c0: see unpack())
+//   s  cn                   a zero-terminated string; n characters (c0: see unpack_string())
 //   x                       a byte that is skipped
 //   < > !n                  little or big endian; the alignment
 //

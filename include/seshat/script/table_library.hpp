@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/script/table_library.hpp - the table `table` of Lua 5.1, which counts its work.
+// seshat/script/table_library.hpp - Lua 5.1's `table` library, charged to the work limit.
 //
 // table.sort() is Lua's own, so that equal elements end up in the same order as in Redis.
 //
@@ -19,7 +19,7 @@ namespace seshat::script {
 
 namespace table_library {
 
-inline constexpr std::uint64_t kStepsToMoveElement = 4;  // cost of moving one element
+inline constexpr std::uint64_t kStepsToMoveElement = 4;
 
 // Returns the length of the table in the first argument.
 inline int table_argument_length(lua_State* lua) {
@@ -57,7 +57,7 @@ inline int concat(lua_State* lua) {
   return text.push_result();
 }
 
-// Moves the elements `from` to `to - 1` up by one place. Element `to` is overwritten.
+// Moves the elements in the range [from, to) up by one place. Element `to` is overwritten.
 inline void shift_elements_up(lua_State* lua, int from, int to) {
   if (to > from) charge_steps(lua, kStepsToMoveElement * static_cast<std::uint64_t>(to - from));
   for (int i = to; i > from; --i) {
@@ -128,7 +128,6 @@ inline int for_each(lua_State* lua) {
   return 0;
 }
 
-// Implements table.getn().
 inline int getn(lua_State* lua) {
   lua_pushinteger(lua, table_argument_length(lua));
   return 1;
@@ -152,7 +151,7 @@ inline int for_each_array_element(lua_State* lua) {
   return 0;
 }
 
-// Compares two values with `<`. This is the default comparator of table.sort().
+// Compares two values with `<`, for table.sort().
 inline int default_comparator(lua_State* lua) {
   const bool are_texts = lua_type(lua, 1) == LUA_TSTRING && lua_type(lua, 2) == LUA_TSTRING;
   if (are_texts) charge_steps(lua, steps_to_compare_strings(string_at(lua, 1), string_at(lua, 2)));
@@ -160,8 +159,7 @@ inline int default_comparator(lua_State* lua) {
   return 1;
 }
 
-// Calls the comparator of table.sort(), which is the upvalue, and charges for the call. The
-// comparator may be a C function, which the instruction hook does not see.
+// Calls the sort comparator that is stored in the upvalue. The comparator may be a C function, which the instruction hook does not meter, so each call is charged here.
 inline int call_comparator(lua_State* lua) {
   constexpr std::uint64_t kStepsPerComparatorCall = 30;
   charge_steps(lua, kStepsPerComparatorCall + Runtime::of(lua).cache_miss_steps());

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/vm.hpp - the internal structures of Lua 5.1. Only string_table.hpp changes them.
 //
-// Lua's API shows neither the current instruction nor collisions in hash tables. With slow
-// instructions and with collisions, a script could run for hours while few steps are counted. So
-// this header declares the structures of Lua 5.1 (lobject.h, lstate.h, lopcodes.h), as far as they
-// are needed. 5.1.5 is the last release, so they do not change; is_supported_lua() in vm_costs.hpp
-// checks that they are right before any script runs.
+// Slow instructions and hash collisions could let a script run for hours while few steps are
+// counted. Lua's API shows neither the current instruction nor collisions, so this header mirrors
+// the necessary structures from lobject.h, lstate.h and lopcodes.h. These will not change, because
+// 5.1.5 is the last release of Lua 5.1. Before any script runs, is_supported_lua() in vm_costs.hpp
+// checks that they match the linked library.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_VM_HPP
@@ -96,9 +96,8 @@ struct GlobalState {
   std::uint32_t string_count;
   int string_buckets;
   lua_Alloc allocate;
-  // The user data that Lua passes to `allocate`.
   void* allocator_user_data;
-  // The garbage collector's current "white" color, which marks objects that it has not reached.
+  // The garbage collector's current "white" color: the mark of objects not yet reached.
   std::uint8_t current_white;
   std::uint8_t collector_state;
   std::uint64_t unused[17];
@@ -168,7 +167,6 @@ class Frame {
     const bool is_in_lua = function.type == LUA_TFUNCTION && function.object->flags == 0;
     return is_in_lua && thread_.next_instruction != closure().prototype->code;
   }
-  // Returns the instruction that is being executed.
   [[nodiscard]] Instruction current_instruction() const { return {thread_.next_instruction[-1]}; }
   // Returns the preceding instruction in the code, which usually ran just before. At the start of a
   // function, returns a no-op.
@@ -176,7 +174,6 @@ class Frame {
     const bool is_first = thread_.next_instruction - 1 == closure().prototype->code;
     return {is_first ? 0 : thread_.next_instruction[-2]};
   }
-  // Returns the value in the running function's register `number`.
   [[nodiscard]] const Value& register_value(unsigned number) const { return thread_.base[number]; }
   [[nodiscard]] const Value& constant(unsigned number) const {
     return closure().prototype->constants[number];
@@ -277,8 +274,7 @@ struct HashChainStats {
   std::size_t buckets = 0;  // total number of buckets in all tables
 };
 
-// Measures the hash chains of the interned strings and of the tables on the stack, where Lua's
-// compiler keeps the constants of each function. Call it from the lua_Reader callback.
+// Measures the hash chains of the interned strings and of the tables on the stack. Lua's compiler keeps each function's constants in such a table. Must be called from the lua_Reader callback.
 [[nodiscard]] inline HashChainStats measure_compiler_hash_chains(lua_State* lua) {
   HashChainStats chains;
   const auto follow = [&](const auto* next) {

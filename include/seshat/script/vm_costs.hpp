@@ -2,16 +2,15 @@
 // seshat/script/vm_costs.hpp - what the instructions of Lua's virtual machine cost.
 //
 // A simple instruction takes a few nanoseconds, and counts as one step. Others cost more: calls,
-// conversions between numbers and texts, copies and comparisons of texts and lists, and
-// accesses to tables whose keys collide.
+// conversions between numbers and strings, copies of strings and value lists, string comparisons,
+// and accesses to tables whose keys collide.
 //
-// The hook looks at one instruction in about 500. If that one is slow, all 500 are charged as if
-// they were. Which one it is follows from the seed of the script. So this stops mistakes, but a
-// script that computes the samples in advance could run longer than its limit should allow.
+// The instruction hook samples one instruction in about 500, and charges all 500 at that cost. The
+// script's seed determines which instructions are sampled. Sampling stops runaway scripts, but a
+// malicious script that predicts the samples could run longer than its limit should allow.
 //
-// That is too inexact if a single instruction can take long: `a .. b` with 10 MB takes 2 ms. So once
-// a script has a large value, the hook looks at every instruction
-// (Runtime::enable_exact_metering).
+// Sampling is too inexact if a single instruction can take long: `a .. b` with 10 MB takes 2 ms. So
+// once a script has a large value, every instruction is metered (Runtime::enable_exact_metering).
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_VM_COSTS_HPP
@@ -152,8 +151,8 @@ inline void instruction_count_hook(lua_State* lua, lua_Debug* /*where*/) {
   runtime.schedule_metering_hook(lua);
 }
 
-// Returns whether the structures in vm.hpp match the linked Lua library. As a test, meters a string
-// comparison whose cost is known in advance. No script may be running in `lua`.
+// Returns whether the structures in vm.hpp match the linked Lua library. To find out, it measures the cost of a string
+// comparison and checks it against the expected cost. No script may be running in `lua`.
 [[nodiscard]] inline bool is_supported_lua(lua_State* lua) {
   const std::string text(10'000, 'a');
   const auto steps = static_cast<std::int64_t>(steps_to_compare_strings(text, text));

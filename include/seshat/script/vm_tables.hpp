@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/script/vm_tables.hpp - what Lua 5.1 does with a table in addition to looking up one key.
+// seshat/script/vm_tables.hpp - the cost of table operations that need more than one lookup.
 //
 //   #t                 searches for the end of the list, with many lookups
 //   t.x, t + 1, t()    may look up a metamethod, and then the key in up to 100 other tables
 //   t[k] = v           moves all keys to new nodes if the table is full
 //
-// A script can choose keys that collide in each of these. The hashes can't have a secret, because
-// the order of pairs() must be the same on every node. So these functions compute the work in
-// steps, and the script pays for it. As vm.hpp, they never change anything.
+// A script can slow down each of these by choosing keys that collide. A secret hash seed would
+// prevent that, but the order of pairs() must be the same on every node. So the functions here
+// compute the cost in steps, which is charged to the script. They only read Lua's structures.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_VM_TABLES_HPP

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/access.hpp - which clients and requests a node accepts, and which must wait.
 //
-//   accept  ──> is_denied_by_protected_mode(client)?  -DENIED, closed                          (protected mode)
-//   request ──> authenticated?    -NOAUTH                                  (requirepass, ACL)
-//           ──> permitted?        -NOPERM, and an entry of ACL LOG         (ACL SETUSER)
-//           ──> is_command_paused(write)?    it waits in the input until the pause ends   (CLIENT PAUSE)
+//   accept  ──> remote, no password set?  -DENIED, then disconnect           (protected mode)
+//   request ──> not authenticated?        -NOAUTH                            (requirepass, ACL)
+//           ──> not permitted?            -NOPERM, and an entry in ACL LOG   (ACL SETUSER)
+//           ──> paused?                   waits until the pause ends         (CLIENT PAUSE)
 //
-// client.requirepass is a password of the user "default". ACL SETUSER can add more of them, and
+// client.requirepass is a password of the user "default". ACL SETUSER can add more passwords and
 // more users. Passwords are compared in constant time.
 //
 // Threads: one at a time. It has no clock: callers pass the time.
@@ -145,7 +145,7 @@ class AccessControl {
   AclLog acl_log;
 
   // Whether this node is new, and expects to receive the cluster's ACL users soon. While the server
-  // keeps this flag set, a new client's request that lacks permission waits instead of failing.
+  // keeps this flag set, requests of new clients wait instead of failing the permission check.
   bool awaits_users = false;
 
   // Returns whether new clients have to log in.
@@ -153,9 +153,8 @@ class AccessControl {
     const acl::User& user = users.default_account().user;
     return !password.empty() || !user.has_no_password || !user.is_enabled;
   }
-  // Checks the password `given`, and returns the user's account. Returns null if the user does not
-  // exist, is disabled, or has another password. If a user has no password, any is accepted, as in
-  // Redis, so that clients that always send one can connect. The password is hashed even for an
+  // Checks the password in `given`, and returns the user's account. Returns null if the user does not
+  // exist, is disabled, or has another password. As in Redis, a user without a password accepts any password, because some clients always send one. The password is hashed even for an
   // unknown user, so that the timing does not reveal which names exist.
   [[nodiscard]] const Account* authenticate(std::string_view user, std::string_view given) const {
     static const acl::User kNobody;
@@ -168,7 +167,6 @@ class AccessControl {
     }
     return is_accepted ? account : nullptr;
   }
-  // Returns whether protected mode refuses this client.
   [[nodiscard]] bool is_denied_by_protected_mode(std::string_view address,
                                                  std::string_view local_address) const {
     return protected_mode && !needs_password() && !is_local_client(address, local_address);

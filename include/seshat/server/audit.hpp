@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/audit.hpp - logs who deletes all keys, copies them, or changes users, settings or members.
+// seshat/server/audit.hpp - the audit log: flushes, backups, and administrative changes.
 //
 //   INFO  a client requests flushall user=ops client=10.0.0.7:51234 database=0 arguments=ASYNC
 //
-// The node of the client writes the line when it executes the request, which may still fail. Each
-// command has its own message, so a flood of one can't hide another (Logger::enable_rate_limit).
+// The node that the client is connected to logs the line when it executes the request. The request
+// may still fail. The logger limits the rate of each message text (Logger::enable_rate_limit). Each
+// command therefore has its own text, so that a flood of one command can't hide another.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_AUDIT_HPP

@@ -1,18 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/blocked_clients.hpp - requests that wait for the elements of keys: BLPOP, XREAD.
 //
-//   add() ──> the first attempt ──> on_attempt_found_nothing() ──> a key gained something ──> wake() ───────┐
-//                                         ^                                                      │
-//                                         └───────────────── nothing was left ───────────────────┘
+//   add() ──> first attempt ──> on_attempt_found_nothing() ──> a key gains elements ──> wake() ─┐
+//                                           ^                                                   │
+//                                           └──────────── the retry found nothing ──────────────┘
 //
 // A client waits on the node that it is connected to. Waiting is not recorded in the log. Each
 // attempt is an ordinary request: one log entry takes an element for one client, or finds nothing.
 // So no element goes to two clients, even if the leader or a connection fails.
 //
-// Order:   of the clients of this node that wait for a key, the one that has waited longest tries
-//          first. It keeps its place if another client takes the element first.
-// Wake-up: as many requests try as the key has elements, less those that are trying for it already.
-//          If one of these ends without an element of this key, the next one tries.
+// Order:   on each node, the client that has waited longest for a key is retried first. It keeps
+//          its place in the queue if another client takes the element.
+// Wake-up: one request is woken for each element of the key; requests already woken for that key
+//          count. If a woken request ends without an element of the key, the next one is woken.
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_BLOCKED_CLIENTS_HPP
 #define SESHAT_SERVER_BLOCKED_CLIENTS_HPP
@@ -50,7 +50,7 @@ class BlockedRequest {
   // Runs the blocked command again. The request reports the outcome by calling
   // BlockedClients::on_attempt_found_nothing() or BlockedClients::remove(), possibly before wake() returns.
   virtual void wake() = 0;
-  // Stops waiting, and sends the client the reply for `why`, such as a timeout. Calls
+  // Stops waiting, and sends the client the reply that fits the reason, such as a timeout. Calls
   // BlockedClients::remove() before it returns.
   virtual void end_wait(UnblockReason why) = 0;
   [[nodiscard]] virtual std::uint64_t client_id() const = 0;
@@ -65,7 +65,7 @@ struct AwaitedKeys {
   GroupId group;
   std::uint32_t database = 0;  // the database that the client has selected
   std::vector<std::string> keys;
-  std::optional<std::uint64_t> deadline_ms = {};  // deadline; nullopt: wait forever
+  std::optional<std::uint64_t> deadline_ms = {};  // nullopt: wait forever
   bool takes_elements = true;  // the command consumes elements (BLPOP, but not XREAD)
   // Requests that compete for the same elements have the same value here. The value differs between
   // data types and between consumer groups.
@@ -82,9 +82,9 @@ class BlockedClients {
   // Registers a blocking request when it first tries to get an element. `request` must stay alive
   // until remove() is called.
   [[nodiscard]] Id add(BlockedRequest& request, AwaitedKeys awaited);
-  // Blocks a request whose attempt to get an element has failed. If end() or stop() was called
+  // Blocks a request whose attempt to get an element has failed. If unblock_request() or stop() was called
   // during the attempt, ends the request instead. Set `may_have_missed_key_change` if the attempt was
-  // forwarded or was a read, and so may not have seen elements that arrived while it ran.
+  // forwarded or was a read. Such an attempt may not have seen elements that arrived while it ran.
   void on_attempt_found_nothing(Id id, bool may_have_missed_key_change);
   // Schedules the request to run again at time `ms`. Call it after a temporary failure that changed
   // no data.
@@ -97,13 +97,12 @@ class BlockedClients {
   // Unregisters a request that was answered with `reply`. Set `may_have_missed_key_change` if the request may
   // not have seen elements that arrived while it ran.
   void remove(Id id, std::string_view reply, bool may_have_missed_key_change);
-  // Unblocks a request for the reason `why`. If the request is trying to get an element right now,
+  // Ends a blocked request. If the request is trying to get an element right now,
   // that attempt is not interrupted and may still succeed.
   void unblock_request(Id id, UnblockReason why);
 
   // ---- Events
-  // Wakes the next request that waits for `key`, right after a command that may add elements was
-  // proposed. The command and the woken request are then committed together. If the woken request
+  // Wakes the next request that waits for `key`. Call it right after proposing a write that may add elements to `key`, so that the write and the woken request are committed together. If the woken request
   // is a BLMOVE, also wakes the next request that waits for its destination key, and so on.
   void wake_for_proposed_write(std::uint32_t database, std::string_view key) {
     if (requests_.empty()) return;
@@ -133,8 +132,7 @@ class BlockedClients {
     BlockedRequest* request;
     AwaitedKeys awaited;
     bool has_attempt_in_flight = true;
-    // The key whose new element this request was woken to take; nullopt if there is no specific
-    // key. No other request was woken for the same element.
+    // The key that gained an element and so woke this request; nullopt if no specific key did. No other request was woken for the same element.
     std::optional<Key> woken_for_key = {};
     // Whether one of the awaited keys changed while the request's attempt was in flight.
     bool has_key_changed = false;
@@ -192,8 +190,7 @@ class BlockedClients {
   // because a request may end while BlockedClients is calling it.
   std::vector<Id> ids_to_retry_;
   std::vector<Key> keys_to_wake_;
-  std::vector<Key>
-      destination_keys_;  // destination keys of BLMOVEs; see wake_destination_waiters()
+  std::vector<Key> destination_keys_;  // see wake_destination_waiters()
   Id last_id_ = 0;
   // Whether a blocked request was woken since run_wakeups_and_timeouts() last returned.
   bool has_started_attempt_ = false;

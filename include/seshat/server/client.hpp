@@ -41,13 +41,11 @@ class ClientMemoryCounter {
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
 
  private:
-  // The shared byte counter, which includes `size_bytes_`.
   std::atomic<std::uint64_t>& all_clients_bytes_;
   std::size_t size_bytes_ = 0;
 };
 
-// The state of one client. Socket events share its ownership, because they may arrive after the
-// client was removed from Clients.
+// The state of one client. A socket event may arrive after the client was removed from Clients, so each event holds a shared_ptr to it.
 struct Client final : ClientSocket {
   // The limit for buffered input while the client's requests are delayed.
   static constexpr std::size_t kMaxInputBytes = 4 << 20;
@@ -102,8 +100,7 @@ struct Client final : ClientSocket {
   // Returns whether so many replies are unsent that further requests must wait for the write in
   // flight. Waiting keeps a client that reads large replies slowly from being disconnected. The
   // node keeps reading, because the client may send all its requests before it reads a reply.
-  // Always returns false for a TLS client on an I/O thread, whose requests can't wait in the input
-  // buffer because a read may reallocate that buffer.
+  // With TLS on an I/O thread, a read may reallocate the input buffer. Requests can't wait there, so the result is always false for such a client.
   [[nodiscard]] bool has_too_much_output() const {
     constexpr std::size_t kMaxOutputBytes = 4 << 20;
     const bool may_reallocate = tls && thread != nullptr;
@@ -195,8 +192,7 @@ struct Client final : ClientSocket {
   bool is_closed = false;
   std::uint64_t close_deadline_ms = 0;  // deadline for closing the connection; 0: none
   std::uint64_t last_io_ms = 0;         // when the client last sent bytes or read replies
-  std::uint64_t sent_bytes_at_idle_check =
-      0;  // total_sent_bytes at the last check for idle clients
+  std::uint64_t sent_bytes_at_idle_check = 0;
   // The time since which the unsent output has exceeded the soft limit; 0 while within the limit.
   std::uint64_t over_soft_limit_since_ms = 0;
 };

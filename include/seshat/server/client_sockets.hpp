@@ -5,13 +5,13 @@
 //   read(client), write(client) ──> ClientSockets ──> poll_events(): completed reads and writes
 //
 // A ClientSocket is a socket with its buffers. ClientSockets belongs to one event loop: it reads
-// and writes when the system says that a socket is ready, and reports each end as a SocketEvent.
+// and writes when a socket is ready, and reports each completed operation as a SocketEvent.
 //
 // With TLS, bytes are decrypted before they are reported and encrypted before they are sent. The
 // first read includes the handshake.
 //
-// Ownership: from read() to its SocketEvent, only this class may use the client's input. The same
-// holds for write() and `send_buffer`.
+// Ownership: after read(), only ClientSockets may use the client's `input`, until it reports the
+//            SocketEvent. The same holds for write() and `send_buffer`.
 // Threads:   one at a time.
 #ifndef SESHAT_SERVER_CLIENT_SOCKETS_HPP
 #define SESHAT_SERVER_CLIENT_SOCKETS_HPP
@@ -136,12 +136,11 @@ struct ClientSocket : WatchedSocket {
 
   // Only ClientSockets uses the fields below.
   bool is_readable = false;  // the socket may have unread bytes
-  bool is_readable_after_short_read =
-      false;                      // the socket may have more bytes even after a short read
-  bool is_read_pending = false;   // a read is in flight
-  bool is_write_pending = false;  // a write is in flight
-  bool is_half_closed = false;    // ClientSockets::half_close() has shut down the sending side
-  bool in_handshake = false;      // the write in flight is part of the TLS handshake
+  bool is_readable_after_short_read = false;
+  bool is_read_pending = false;
+  bool is_write_pending = false;
+  bool is_half_closed = false;  // ClientSockets::half_close() has shut down the sending side
+  bool in_handshake = false;    // the write in flight is part of the TLS handshake
 };
 
 // Makes room in the input buffer for a read. Keeps unconsumed bytes, such as a partial request.
@@ -170,7 +169,7 @@ class ClientSockets {
 
   // Starts a read into the client's input buffer; call reserve_input_space() first. poll_events() returns a read
   // event when bytes have arrived at input_end, or when the read has failed. After a TLS protocol
-  // error, the event's error is invalid_argument, and tls->problem() has the details.
+  // error, the event's error is invalid_argument, and tls->failure_reason() has the details.
   void read(ClientSocket& client);
   // Sends the client's output (`send_buffer` or `shared_message`). Returns true if the write has already
   // completed, or has failed with `error`. Otherwise poll_events() returns an event when the write ends.
@@ -188,13 +187,12 @@ class ClientSockets {
   [[nodiscard]] bool has_pending_work() const {
     return !readable_sockets_.empty() || !completed_events_.empty();
   }
-  // Returns the object that polls the sockets for readiness.
   [[nodiscard]] const SocketWatch& socket_poller() const { return socket_poller_; }
   // Queues an event for the next poll_events() to return.
   void add_event(SocketEvent event) { completed_events_.push_back(std::move(event)); }
 
  private:
-  // The maximum number of sockets in readable_sockets_ that one poll_events() reads from.
+  // One call of poll_events() reads from at most this many of the readable_sockets_.
   static constexpr std::size_t kMaxReadsPerPoll = 256;
 
   // Reads from the client's socket once, if a read is pending.
@@ -202,7 +200,7 @@ class ClientSockets {
   void handle_received_bytes(ClientSocket& client, std::size_t size);
   void continue_handshake(ClientSocket& client);
   void continue_write(ClientSocket& client);
-  // Registers the socket to be reported when it is ready. If that fails, ends the pending read or
+  // Asks the poller to report when the socket is ready. If that fails, ends the pending read or
   // write with the error.
   void register_interest(ClientSocket& client, SocketInterest what) {
     const asio::error_code error = socket_poller_.await(client, what);
@@ -214,10 +212,8 @@ class ClientSockets {
   // Completes a socket write: queues a kWritten event, or continues the TLS handshake.
   void end_write(ClientSocket& client, const asio::error_code& error);
 
-  // Reports which sockets are ready for reading or writing.
   SocketWatch socket_poller_;
-  std::vector<std::shared_ptr<ClientSocket>>
-      readable_sockets_;  // sockets that can be read without waiting
+  std::vector<std::shared_ptr<ClientSocket>> readable_sockets_;
   // The sockets that poll_events() is reading from. Swapped with `readable_sockets_`, to reuse the vectors' memory.
   std::vector<std::shared_ptr<ClientSocket>> sockets_being_read_;
   std::vector<SocketEvent> completed_events_;
@@ -444,7 +440,6 @@ inline Result<void> ClientListener::bind(const std::string& host, std::uint64_t 
   return to_listen_result(error);
 }
 
-// The addresses of both ends of a connection.
 struct ConnectionAddresses {
   std::string peer;
   std::string local;

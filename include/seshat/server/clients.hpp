@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/clients.hpp - all clients of a node, from accept() to the end of their connections.
 //
-//   accept() ──> read ──> Connection::execute_buffered_requests() ──> replies ──> write ──> begin_lingering_close() ──> close()
-//                 ^                                               │
-//                 └───────────────────────────────────────────────┘
+//   accept() ──> read ──> Connection::process_input() ──> write ──> half-close ──> close()
+//                 ^                                         │
+//                 └─────────────────────────────────────────┘
 //
-// The event loop reads from clients and executes their requests during an iteration. At its end,
-// serve() sends each client all of its replies in one write.
+// During an iteration, the event loop reads from clients and executes their requests. At the end of
+// the iteration, serve() sends each client all of its replies in one write.
 //
-// Bounds:  the number of clients, their memory, the replies that wait for one client, and the time
-//          for a TLS handshake. Clients that exceed a bound are refused or disconnected, and INFO
-//          counts them. If there are too many, a new client replaces one that has not logged in
-//          (base/unauthenticated.hpp).
+// Bounds:  there are limits on the number of clients, their memory, each client's unsent replies,
+//          and the duration of a TLS handshake. Clients that exceed a limit are refused or
+//          disconnected, and INFO counts them. At the client limit, a new client replaces one that
+//          has not logged in (base/unauthenticated.hpp).
 // Threads: the event loop, except memory_bytes().
 #ifndef SESHAT_SERVER_CLIENTS_HPP
 #define SESHAT_SERVER_CLIENTS_HPP
@@ -82,8 +82,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
 
   // Applies the limits in `config` that can change while the node runs.
   void apply_config(const Config& config);
-  // Applies a new shard map. If the node's first map has several shards, disconnects all clients,
-  // because they may have been given wrong information about databases and slots.
+  // Applies a new shard map. Before the node's first map, clients may have been given wrong information about databases and slots. So if the first map has several shards, all clients are disconnected.
   void apply_shard_map(const Config& config, bool is_first) {
     limits_ = client_limits(config, store().routing());
     if (!is_first || store().routing().is_unsharded_cluster()) return end_moved_subscriptions();
@@ -213,7 +212,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   static constexpr std::size_t kMaxRefusedClientHandshakes = 64;
   // How long a closing connection waits for its client before it is closed by force.
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
-  // Shutdown disconnects clients idle this long.
+  // During shutdown, a client is disconnected once it has been idle for this long.
   static constexpr std::uint64_t kShutdownIdleMs = 200;
   static constexpr std::string_view kMaxClientsError = "ERR max number of clients reached";
   static constexpr std::size_t kMaxReplyBytes = 256U << 20;
@@ -277,7 +276,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     serve_queue_.push_back(client);
   }
 
-  // ---- Invalidations::Host
+  // ---- InvalidationSender::Host
   [[nodiscard]] Connection* connection_of(std::uint64_t client) override {
     const auto found = clients_.find(client);
     const bool is_gone = found == clients_.end() || found->second->connection.is_closing();
@@ -325,8 +324,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   AccessControl& access_control_;
   kv::Limits limits_;
   resp::Limits resp_limits_;
-  // Whether a client is disconnected, instead of getting an error, if it is unknown whether its
-  // write has committed.
+  // What to do if a write may or may not have committed. True: disconnect the client. False: reply with an error.
   bool closes_on_unknown_outcome_ = false;
   const std::size_t max_lingering_clients_;
 
@@ -484,8 +482,7 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool by_tl
     ++control().stats.connections_rejected;
     close(ClientPtr(clients_.at(*id)));
   }
-  // Refuse the client if the limit on clients or memory is reached. Evicting clients may not free
-  // enough memory, because their unfinished requests still hold some.
+  // Refuse the client if the limit on clients or memory is reached. Memory can stay above its limit despite eviction, because the unfinished requests of evicted clients still hold memory.
   const bool too_many = clients_.size() >= max_clients_ || !has_free_memory();
   const bool refused = too_many || is_denied;
   if (refused) ++environment_.control.stats.connections_rejected;
@@ -511,7 +508,7 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool by_tl
   start_next_read(client);
 }
 
-// Sends the error `why` and ends the connection without waiting for a request, as Redis does.
+// Sends `why` as an error reply, and ends the connection without waiting for a request, as Redis does.
 inline void Clients::refuse_client(Tcp::socket socket, IoThread* thread, Session session,
                                    std::string_view why) {
   const std::string text = "-" + std::string(why) + "\r\n";

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands.hpp - finds all commands by their names, and checks every request.
 //
-//   kv::commands()                     GET, SET, ...: about keys   ─┐
-//   kTable of server/commands/*.hpp    PING, INFO, SESHAT.*, ...   ─┴─> command_index() ──> check_request()
+//   kv::commands()                   GET, SET, ...     ─┐
+//   kTable of server/commands/*.hpp  PING, INFO, ...   ─┴─> command_index() ──> check_request()
 //
-// A new command about the node, the cluster or the connection is one function and one entry in the
-// table of the same header (docs/adding-a-command.md).
+// To add a command about the node, the cluster or the connection, write one function in a header in
+// server/commands/, and list it in that header's kTable (docs/adding-a-command.md).
 //
 // Threads: any.
 #ifndef SESHAT_SERVER_COMMANDS_HPP
@@ -60,8 +60,7 @@ CommandTable all_commands() {
 }
 
 // Validates a request, and returns its command or subcommand. The command must exist, its arguments
-// must have an allowed number and size, and the client must be authenticated. Returns null after
-// writing an error, or the answer to a HELP subcommand, to `reply`.
+// must have an allowed number and size, and the client must be authenticated. Otherwise, writes an error to `reply` and returns null. For a HELP subcommand, writes the help text and also returns null.
 [[nodiscard]] inline const Command* check_request(Args args, const kv::Limits& limits,
                                                   const Session& session, resp::Writer& reply) {
   const auto refuse = [&](std::string_view text) -> const Command* {

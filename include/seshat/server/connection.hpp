@@ -1,18 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/connection.hpp - the protocol side of one client: requests in, replies out.
 //
-//   bytes ──> parse ──> check ──> execute ──────────────> reply ──> bytes
-//             │         │         │                       │
-//             resp.hpp  commands.hpp, and may it run now? reply_queue.hpp
-//                                 executor.hpp: routes the request to the group that has its keys
+//   bytes ──> parse ─────> check ─────────> execute ───────> reply ──> bytes
+//             resp.hpp     commands.hpp     executor.hpp     reply_queue.hpp
+//                          admission.hpp
 //
-// A request that may not run yet (server/requests/admission.hpp) stays in the input and is
-// parsed again later.
+// Executor routes each request to the Raft group that holds its keys. A request that may not run
+// yet (server/requests/admission.hpp) stays in the input and is parsed again later.
 //
-// Bounds:  the requests in flight and the size of their possible replies. The server does not read
-//          from a client that exceeds a bound. Output that a client does not read has no bound
-//          here: the server looks at memory_bytes().
-// Threads: the event loop. This never touches a socket: server/clients.hpp moves the bytes.
+// Bounds:  the number of requests in flight and the size of their possible replies are limited. The
+//          server stops reading from a client that reaches a limit. This class does not limit
+//          unsent output; the server does, using memory_bytes().
+// Threads: the event loop. This class never touches a socket; server/clients.hpp does the I/O.
 #ifndef SESHAT_SERVER_CONNECTION_HPP
 #define SESHAT_SERVER_CONNECTION_HPP
 
@@ -147,7 +146,7 @@ class Connection {
   // Returns whether the oldest unanswered request is blocked on keys, as BLPOP can be.
   [[nodiscard]] bool is_oldest_request_blocked() const { return requests_.waits_for_keys(); }
   // Returns whether the connection accepts no more requests, for example after QUIT or a protocol
-  // error. The caller closes the socket once the connection is is_idle() and all output is sent.
+  // error. The caller closes the socket once is_idle() is true and all output is sent.
   [[nodiscard]] bool is_closing() const { return is_closing_ || session_.close_after_reply; }
   // Returns whether the next request is held back until CLIENT PAUSE ends, the Raft log has room,
   // or a leader is elected.
@@ -157,13 +156,11 @@ class Connection {
     return is_paused() || (!replies_.empty() && !replies_.front().is_complete);
   }
 
-  // ---- Calls of the server
+  // ---- Called by the server
   // Lets paused requests be tried again. Call it when CLIENT PAUSE has changed, the Raft log has
   // room again, or a leader was elected.
   void on_pause_changed() { admission_.end_pause(); }
-  // Updates the session after ACL users or the password requirement have changed. If the client's
-  // user was deleted, or may no longer receive a stream that it has open (such as a subscription),
-  // the connection closes after its pending replies.
+  // Updates the session after ACL users or the password requirement have changed. If the client's user was deleted, the connection closes after its pending replies. The same happens if the user has lost the permission for an open stream, such as a subscription.
   void refresh_permissions() {
     if (!access_control_.needs_password()) session_.authenticated = true;
     if (!connection_commands::refresh_permissions(session_, access_control_)) {
@@ -333,7 +330,7 @@ class Connection {
     deferred_messages_.clear();
   }
   // Returns the error text for a request that the parser has rejected. For "request too large",
-  // appends the name of the setting that limits the size, which the parser does not know.
+  // adds the name of the setting that limits the size, because the parser does not know about settings.
   [[nodiscard]] std::string explain_parser_error(std::string_view parser_error) const {
     std::string text(parser_error);
     if (text != "ERR request too large") return text;

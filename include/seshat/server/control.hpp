@@ -4,7 +4,7 @@
 //   LocalCall ──> Session          what the node remembers about the client of one connection
 //             ──> ServerControl    what all clients share, and what a command can ask of the server
 //
-// server/redis_server.hpp implements ServerControl, tests replace it.
+// server/redis_server.hpp implements ServerControl. Tests use their own implementation.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_CONTROL_HPP
@@ -52,10 +52,9 @@ struct Session {
   std::string lib_name;       // set by CLIENT SETINFO
   std::string lib_version;
   resp::Protocol protocol = resp::Protocol::kResp2;
-  std::uint32_t database = 0;  // set by SELECT
-  std::uint32_t database_count =
-      kStandardDatabaseCount;  // number of selectable databases (client.databases)
-  bool read_only = false;      // set by READONLY
+  std::uint32_t database = 0;                             // set by SELECT
+  std::uint32_t database_count = kStandardDatabaseCount;  // the setting client.databases
+  bool read_only = false;                                 // set by READONLY
   // Whether this is a cluster-aware client: it has sent CLUSTER SLOTS, SHARDS or NODES.
   bool is_cluster_aware = false;
   // Whether requests are forwarded to their leader instead of getting MOVED. Set by SESHAT.FORWARD.
@@ -65,9 +64,9 @@ struct Session {
   // Whether the node disconnects instead of sending an error when it can't tell if a write has
   // committed (client.on_unknown_outcome = "disconnect").
   bool closes_on_unknown_outcome = false;
-  TransactionQueue transaction;       // state of MULTI and WATCH
-  bool close_after_reply = false;     // set by QUIT, for example
-  bool has_sent_shutdown = false;     // the client has sent SHUTDOWN
+  TransactionQueue transaction;    // state of MULTI and WATCH
+  bool close_after_reply = false;  // set by QUIT, for example
+  bool has_sent_shutdown = false;
   std::uint64_t connected_at_ms = 0;  // ServerControl::now_ms() when the client connected
   std::uint64_t last_active_ms = 0;
   std::uint64_t topology_sent_at_ms = 0;   // time of the last CLUSTER SLOTS, SHARDS or NODES
@@ -123,8 +122,7 @@ class ServerControl {
   std::string master_names = "mymaster";
   // Whether the node presents itself as a standalone Redis server by default; see client.mode.
   bool hides_cluster = false;
-  // Returns whether the node presents itself to this client as a standalone Redis server. Hiding
-  // the cluster is useful because tools that detect a cluster use only database 0.
+  // Returns whether the node presents itself to this client as a standalone Redis server. That helps some tools, which use only database 0 if they detect a cluster.
   [[nodiscard]] bool acts_as_standalone(const Session& session) const {
     return hides_cluster && !session.is_cluster_aware;
   }
@@ -234,11 +232,10 @@ class ServerControl {
   // Returns whether PUBLISH may run now. PUBLISH must wait while earlier messages are queued for
   // delivery (server/message_backlog.hpp). The server retries it when that queue is empty.
   [[nodiscard]] virtual bool can_publish_now() const { return true; }
-  // Asks the other nodes to send their Pub/Sub messages to this node. Returns true if they already
-  // do. Otherwise the server retries the waiting requests once the other nodes have confirmed.
+  // Asks the other nodes to send their Pub/Sub messages to this node. Returns true if they are sending them already. Otherwise the server retries the waiting requests once the other nodes have confirmed.
   [[nodiscard]] virtual bool subscribe_to_other_nodes() = 0;
   using Answers = std::vector<std::string>;
-  // Sends the encoded PUBSUB request `rpc` to the other nodes; see pubsub_commands::answer(). Calls
+  // Sends the encoded PUBSUB request `rpc` to the other nodes; see handle_subscriber_count_rpc(). Calls
   // `done` with the responses that arrive within a second. `done` may run before this call returns.
   virtual void query_other_nodes(const std::string& /*rpc*/,
                                  const std::function<void(const Answers&)>& done) {

@@ -5,16 +5,15 @@
 //   other threads    bring work ──> [ handle_pending_work() ──> flush() ]
 //                                   └ one iteration; iterations never overlap
 //
-// flush() handles all results of an iteration together: one write to the log for the requests of
-// all clients, and one send for each client. So many requests share an fsync.
+// flush() batches the output of an iteration: one log write for the requests of all clients, and
+// one send for each client. As a result, many requests share one fsync.
 //
-// Other threads bring work when an fsync has ended or a message of another node has arrived. Waking
-// the loop's thread often takes longer than the work itself. So run_or_wake() runs an iteration on
-// the calling thread if none is under way, and otherwise leaves the work to the thread that runs
-// it.
+// Other threads have work for the loop when an fsync completes or a message arrives from another
+// node. Waking the loop's thread often takes longer than the work itself, so run_or_wake() runs an
+// iteration on the calling thread. If another thread is in an iteration, that thread does the work.
 //
-// Threads: run() makes the calling thread the loop's. Everything is called within iterations, and
-//          so needs no lock; exceptions are marked.
+// Threads: the thread that calls run() is "the loop's thread". Unless marked otherwise, functions
+//          are called within an iteration and need no lock of their own.
 #ifndef SESHAT_SERVER_EVENT_LOOP_HPP
 #define SESHAT_SERVER_EVENT_LOOP_HPP
 
@@ -142,7 +141,7 @@ class EventLoop {
   // Registers the poller of the sockets that serve_sockets() handles. `watch` must live until run()
   // returns.
   void set_socket_watch(const SocketWatch& watch) { socket_watch_ = &watch; }
-  // Returns the owner's clock as of the beginning of this iteration.
+  // Returns the value that Owner::clock_ms() had when this iteration began.
   [[nodiscard]] std::uint64_t now_ms() const { return now_ms_; }
   // Returns the time left until `due_ms`, or 0 if it has passed.
   [[nodiscard]] std::chrono::milliseconds time_until(std::uint64_t due_ms) const {

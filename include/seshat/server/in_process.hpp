@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/in_process.hpp - requests of the program that embeds the server, without a socket.
 //
-//   submit_requests(requests, answer) ──> its own Connection ──> on_replies(replies), when all are complete
+//   submit_requests() ──> its own Connection ──> ReplyCallback, once all replies are complete
 //
 // Each call has its own connection, so calls do not wait for each other.
 //
@@ -46,8 +46,7 @@ class InProcessClients final : private ConnectionHost {
                          std::move(answer));
     ready_client_ids_.push_back(id);
   }
-  // Executes waiting requests, and calls the `answer` callback of each finished submit_requests(). Call it
-  // at the end of each iteration of the event loop.
+  // Executes queued requests, and runs the callback of each submit_requests() call whose replies are complete. Call serve() at the end of each iteration of the event loop.
   void serve() {
     while (!ready_client_ids_.empty()) {
       for (const std::uint64_t id : std::exchange(ready_client_ids_, {})) serve(id);
@@ -109,13 +108,11 @@ class InProcessClients final : private ConnectionHost {
   [[nodiscard]] BlockedClients* blocked_clients() override { return server_.blocked_clients(); }
 
   ConnectionHost& server_;
-  std::map<std::uint64_t, Client>
-      clients_;  // one client per submit_requests() call, keyed by rising id
+  std::map<std::uint64_t, Client> clients_;  // keyed by session id
   // The id of the next in-process client. The ids start far above the ids of socket clients, so
   // that CLIENT UNBLOCK can't hit the wrong client.
   std::uint64_t next_id_ = std::uint64_t{1} << 62;
-  std::vector<std::uint64_t>
-      ready_client_ids_;  // clients that serve() must visit; may have duplicates
+  std::vector<std::uint64_t> ready_client_ids_;  // for the next serve(); may have duplicates
 };
 
 }  // namespace seshat

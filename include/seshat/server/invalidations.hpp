@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/invalidations.hpp - tells clients which of the keys that they cache have changed.
 //
-//   ReplicatedStore: changed keys ──> TrackedKeys: who caches them ──> Connection::send_push_message()
+//   ReplicatedStore ──> TrackedKeys ──────────> Connection::send_push_message()
+//   (changed keys)      (who caches them)
 //
-// Every node tells its own clients when it applies an entry. So it does not matter which node has
-// executed the write.
+// Every node notifies its own clients when it applies a log entry, so it does not matter which node
+// received the write.
 //
-// A message is sent after the replies to all reads that have begun before it, because these may
-// contain the old value. On the same connection, the reply queue ensures this order. If another
-// connection gets the message (REDIRECT), the message is held here until these reads are answered.
+// The reply to an earlier read may contain a key's old value, so the invalidation must be sent
+// after that reply. On one connection, the reply queue ensures this order. With REDIRECT, another
+// connection gets the invalidation, so this class holds it until the earlier reads are answered.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_INVALIDATIONS_HPP
@@ -34,7 +35,7 @@ namespace seshat {
 // Tells clients with CLIENT TRACKING which of their cached keys have changed.
 class InvalidationSender {
  public:
-  // The server functions that Invalidations needs to send messages to clients.
+  // The server functions that InvalidationSender needs to send messages to clients.
   class Host {
    public:
     // Returns the client's connection, or null if the client has disconnected.
@@ -65,8 +66,7 @@ class InvalidationSender {
         store.key_change_reports().stop_tracking_changed_keys(shard);
       return;
     }
-    // If the shard map has changed, ask every shard to report changed keys, then invalidate all
-    // keys. Cached keys may have moved to a shard that was not reporting its changes.
+    // After a change of the shard map, cached keys may be in a shard that does not report changed keys. So ask every shard to report them, then invalidate all keys.
     const auto reports = [&](GroupId shard) {
       return store.key_change_reports().start_tracking_changed_keys(shard);
     };
@@ -106,8 +106,7 @@ class InvalidationSender {
       if (client != nullptr) send_or_hold_message(*client, nullptr, texts);
     }
   }
-  // Sends an invalidation of the keys in `stale` to the clients `ids`. Skips clients that have
-  // turned tracking off, or switched BCAST, since they read the keys.
+  // Sends an invalidation of the keys in `stale` to the clients `ids`. Skips a client that has turned tracking off, or toggled BCAST, after it read the keys.
   void send_invalidation(GroupId group, const StaleKeys& stale, const TrackedKeys::ClientIds& ids) {
     using Mode = ClientTracking::Mode;
     EncodedMessages texts;
@@ -195,10 +194,9 @@ class InvalidationSender {
 
   // An invalidation for a REDIRECT target, delayed until the caching client has its replies.
   struct HeldMessage {
-    std::uint64_t client;  // id of the client that caches the keys
-    std::uint64_t
-        required_reply_count;  // number of the client's requests that must be answered first
-    std::uint64_t receiver;    // id of the REDIRECT target
+    std::uint64_t client;                // id of the client that caches the keys
+    std::uint64_t required_reply_count;  // held until `client` has this many replies
+    std::uint64_t receiver;              // id of the REDIRECT target
     SharedText text;
   };
 

@@ -5,16 +5,16 @@
 //
 // The event loop executes the requests of all clients. With node.threads = N, N - 1 further threads
 // do the socket work: for half of the clients if N is 2, for all of them if N is higher. IoThreads
-// assigns clients to threads, and offers one interface for both cases.
+// assigns clients to threads. Its interface is the same whichever thread serves a socket.
 //
-// The tasks of one iteration of the event loop are passed to a thread in one batch, and so are the
-// events of one iteration of the thread.
+// Both directions are batched. The event loop passes tasks to an I/O thread once per iteration, and
+// the I/O thread passes events back once per iteration of its own loop.
 //
 // Guarantees: Each read(), write() and close() of an IoThread causes exactly one event. A thread
-// performs the tasks of one client in order.
+//             performs the tasks of one client in order.
 // Bounds:     A client has at most one read, one write and one close in flight, which bounds the
 //             queues.
-// Threads:    an IoThread's functions belong to the event loop; its sockets to its own thread.
+// Threads:    the event loop calls an IoThread's functions; only the I/O thread uses its sockets.
 #ifndef SESHAT_SERVER_IO_THREADS_HPP
 #define SESHAT_SERVER_IO_THREADS_HPP
 
@@ -54,7 +54,6 @@ class IoThread {
   [[nodiscard]] asio::io_context& context() { return sockets_.io_context(); }
   // Increments this thread's client count. close() decrements the count.
   void add_client() { ++client_count_; }
-  // Returns the number of clients assigned to this thread.
   [[nodiscard]] std::size_t client_count() const { return client_count_; }
 
   // read(), write() and half_close() queue the ClientSockets operation of the same name for the I/O

@@ -2,18 +2,18 @@
 // seshat/server/live_events.hpp - what this node tells its HTTP endpoint: metrics, and events as
 // they happen.
 //
-//   Raft groups ── EventWriter ── wants_event()? ──> EventFeed ──> browsers
-//   requests of clients ────── wants_event()? ──────────┤
-//   members, figures ────── once a second ────────┘
+//   Raft groups ── EventWriter ── wants_event()? ──┬──> EventFeed ──> browsers
+//   client requests ───────────── wants_event()? ──┤
+//   members, statistics ───────── once a second ───┘
 //
 // docs/events.md describes the events. They never contain keys or values.
 //
-// Under load, a node has more events than anyone can look at. Kinds that grow with the load are
-// limited: only the first kMaxEventsPerKind events in each quarter of a second are written. All
+// Under load, a node has more events than anyone can look at. So the frequent kinds of events are
+// rate-limited: only the first kMaxEventsPerKind of each kind are written in a 250 ms window. All
 // nodes align these windows to the wall clock, so they report the same log entries. Events about
 // elections, members and snapshots are never dropped.
 //
-// Cost:    while nobody listens, a comparison of addresses once a second.
+// Cost:    without listeners, only a check for changed member addresses once a second.
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_LIVE_EVENTS_HPP
 #define SESHAT_SERVER_LIVE_EVENTS_HPP
@@ -183,8 +183,7 @@ class LiveEvents final : private EventSink {
     }
   }
   // Returns the error's code, such as "MOVED", if it is in a fixed list, and "ERR" otherwise.
-  // Events must not leak user data, which an error text, or an error code from a script, may
-  // contain.
+  // This keeps user data out of events. Such data can appear in an error text, and even in an error code that a script returns.
   [[nodiscard]] static std::string_view safe_error_code(std::string_view error) {
     for (const std::string_view code : {"MOVED", "CLUSTERDOWN", "NOQUORUM", "LOADING"}) {
       if (error.starts_with(code)) return code;
@@ -225,7 +224,7 @@ class LiveEvents final : private EventSink {
   [[nodiscard]] EventLine begin_event_line(EventKind kind) const {
     return {wall_clock_us(), {.node = environment_.id}, kind};
   }
-  // Tells the HTTP endpoint which addresses may serve web pages that read this node's events.
+  // Passes the members' HTTP addresses and admin.page_addr to the endpoint. Web pages from these addresses may read this node's events.
   void update_endpoint_members(const Topology& topology) {
     std::vector<std::string> members;
     for (const ClusterNode& node : topology.nodes) {
@@ -332,16 +331,14 @@ class LiveEvents final : private EventSink {
   }
 
   const Environment environment_;
-  std::optional<EventWriter> writer_;    // set while an HTTP client reads the events
-  std::uint64_t last_update_at_ms_ = 0;  // time of the last periodic update in tick()
-  std::vector<std::string>
-      member_http_addrs_;          // members' HTTP addresses, as last given to the endpoint
-  RequestTotals baseline_totals_;  // totals at the time of the last statistics event
+  std::optional<EventWriter> writer_;           // set while an HTTP client reads the events
+  std::uint64_t last_update_at_ms_ = 0;         // time of the last periodic update in tick()
+  std::vector<std::string> member_http_addrs_;  // as last given to the endpoint
+  RequestTotals baseline_totals_;               // totals at the time of the last statistics event
   std::uint64_t next_request_id_ = 1;
 
   std::uint64_t rate_window_index_ = 0;  // current rate limit window: Unix time / kRateWindowUs
-  std::array<unsigned, kEventNames.size()>
-      events_in_window_{};  // event counts by kind in the current rate limit window
+  std::array<unsigned, kEventNames.size()> events_in_window_{};  // indexed by EventKind
   std::uint64_t dropped_events_ = 0;
 };
 

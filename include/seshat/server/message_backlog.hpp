@@ -2,16 +2,16 @@
 // seshat/server/message_backlog.hpp - spreads the search for subscribers over iterations of the
 // event loop.
 //
-//   deliver(message) ──> Subscriptions::visit_receivers() ──> send_to_subscribers(message, pattern, clients)
+//   deliver(message) ──> Subscriptions::visit_receivers() ──> send(message, pattern, clients)
 //        │                        ^
 //        └── is_busy() ──> backlog ── begin_iteration()
 //
 // Every message is compared with every pattern. With many or slow patterns, or many messages at
 // once, that can take minutes. So each iteration does about 10 ms of this work, and the remaining
-// messages wait in their order. PUBLISH waits while is_busy(), which slows publishers down.
-// Messages of transactions, scripts and other nodes, and keyspace notifications can't be slowed.
+// messages wait in a queue. PUBLISH waits while is_busy(), which slows publishers down. That does
+// not work for keyspace notifications, or for messages from transactions, scripts and other nodes.
 //
-// Bounds:  kMaxBytes wait. Further messages are lost.
+// Bounds:  once the queue holds kMaxBytes, further messages are dropped.
 // Threads: one at a time (the event loop).
 #ifndef SESHAT_SERVER_MESSAGE_BACKLOG_HPP
 #define SESHAT_SERVER_MESSAGE_BACKLOG_HPP
@@ -99,8 +99,7 @@ class MessageBacklog {
   [[nodiscard]] std::size_t channel_subscriber_count(const PublishedMessage& message) const {
     return subscriptions_.subscriber_count(message.kind(), message.channel);
   }
-  // Sends the message to matching subscribers and returns their number. A single message may spend
-  // as much work on pattern matching as a whole event loop iteration may. So matching nearly always
+  // Sends the message to matching subscribers and returns their number. Each call gets the full budget of kMatchStepsPerIteration. So matching nearly always
   // finishes here, and the reply to PUBLISH counts all receivers.
   [[nodiscard]] std::size_t send_to_subscribers(const PublishedMessage& message,
                                                 Subscriptions::MatchCursor& search) {

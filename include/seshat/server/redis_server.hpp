@@ -2,8 +2,8 @@
 // seshat/server/redis_server.hpp - the implementation of server.hpp: a node that serves Redis
 // clients.
 //
-//   clients ──> listeners ──> Clients ──> Connection ──> Node ──> Raft, RocksDB, peers
-//                                └─────── EventLoop ──────┘
+//   clients ──> listeners ──> Clients ──> Connection ──> LocalNode ──> Raft, RocksDB, peers
+//                                └──────── EventLoop ────────┘
 //
 // One event loop executes the requests of all clients (server/event_loop.hpp). At the end of each
 // iteration the node writes to its log and to its peers, and Clients sends the replies.
@@ -11,7 +11,7 @@
 // SIGHUP reloads the configuration and all files that it names. Settings that can change while the
 // node runs take effect at once, and connections stay open (config/live_settings.hpp).
 //
-// A server that handles signals also tells systemd that it is ready, reloads or stops
+// If the server handles signals, it also notifies systemd when it is ready, reloading or stopping
 // (base/systemd.hpp).
 //
 // Threads: run() makes the calling thread the event loop's. Functions for other threads are marked.
@@ -102,14 +102,11 @@ class RedisServer final : public Server,
 
  private:
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
-  static constexpr std::uint64_t kTimeForFinalRepliesMs =
-      500;  // part of that timeout reserved for replies
-  static constexpr std::uint64_t kNotReadyLogIntervalMs =
-      1000;  // minimum gap between "not ready" logs
+  static constexpr std::uint64_t kTimeForFinalRepliesMs = 500;  // part of kShutdownTimeoutMs
+  static constexpr std::uint64_t kNotReadyLogIntervalMs = 1000;
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
               ReloadSettings reload);
-  // Binds the client ports.
   [[nodiscard]] Result<void> bind_client_ports();
   [[nodiscard]] Result<void> open_http();
   // Sets up tracing, client handling and ACL users, then opens the Redis and SQL ports.
@@ -142,8 +139,8 @@ class RedisServer final : public Server,
     batch_timer_is_set_ = true;
     batch_timer_.start_at(until, [this] { batch_timer_is_set_ = false; });
   }
-  // Passes a changed shard map to the clients, and records whether an election is in progress.
-  // Resumes the requests that waited for a leader once the election has ended or timed out.
+  // Passes a changed shard map to clients_, and records whether an election is in progress.
+  // When the election ends or times out, resumes the requests that waited for a leader.
   void refresh_cluster_state() {
     if (routing().has_shard_map() && routing_epoch_ != routing().routing_epoch())
       clients_->apply_shard_map(live_config_,
@@ -152,7 +149,7 @@ class RedisServer final : public Server,
     if (awaited && !access.awaits_leader) clients_->resume_paused_clients();
   }
   void announce_leaders();
-  // Disconnects blocked and subscribed clients, which can't notice that this node is partitioned.
+  // Disconnects blocked and subscribed clients during a network partition. They send no requests, so they would not notice the partition otherwise.
   void disconnect_waiting_clients() {
     Session nobody;
     const std::uint64_t count = kill_sessions(
@@ -307,8 +304,8 @@ class RedisServer final : public Server,
     return changes;
   }
 
-  const Config& startup_config_;  // configuration at startup
-  Config file_config_;            // configuration as last read from the file
+  const Config& startup_config_;
+  Config file_config_;  // configuration as last read from the file
   Config live_config_;  // configuration in effect, including changes by CONFIG SET and SIGHUP
   IgnoredSettings ignored_settings_;
   Logger logger_;
@@ -336,8 +333,7 @@ class RedisServer final : public Server,
   std::string http_addr_;                  // address at which browsers reach http_, or empty
   std::optional<LiveEvents> live_events_;  // event feed of http_; nullopt without HTTP
 
-  std::optional<CpuContentionDetector>
-      cpu_shortage_;  // detects CPU starvation of the loop's thread
+  std::optional<CpuContentionDetector> cpu_shortage_;  // watches the loop's thread
   std::uint64_t started_at_ms_ = 0;
   const std::string run_id_ = random_id();  // run_id in INFO; lets clients detect a restart
   bool accepts_clients_ = false;
@@ -405,7 +401,7 @@ inline RedisServer::~RedisServer() {
   node_.reset();
 }
 
-// Binds the client ports. Clients can't connect before start_services().
+// Binds without listening, so clients can't connect before start_services().
 inline Result<void> RedisServer::bind_client_ports() {
   if (startup_config_.node.client_addr.empty()) return {};
   const std::optional<HostPort> address = split_address(startup_config_.node.client_addr);
@@ -419,7 +415,7 @@ inline Result<void> RedisServer::bind_client_ports() {
   return tls_listener_.bind(address->host, startup_config_.client.tls_port, "client.tls_port");
 }
 
-// Opens the HTTP endpoint, early, so that liveness probes succeed while the data is being loaded.
+// Runs before the node is opened, so that liveness probes succeed while the node loads its data.
 inline Result<void> RedisServer::open_http() {
   HttpEndpoint::Options options;
   options.tls = credentials_.https_files;
@@ -698,7 +694,7 @@ inline std::shared_ptr<const ServerMetrics> RedisServer::collect_metrics() const
 
 // ---- Settings -----------------------------------------------------------------------------------
 
-// Applies the configuration in effect (live_config_) to the clients, the node and the HTTP endpoint.
+// Applies live_config_ to the clients, the node and the HTTP endpoint.
 inline void RedisServer::apply_live_settings() {
   access.password = live_config_.client.requirepass;
   access.protected_mode = live_config_.client.protected_mode;
@@ -729,8 +725,7 @@ inline void RedisServer::set_client_limit(std::size_t wanted) {
 
 inline void RedisServer::reload_config() {
   systemd::notify_reloading();
-  Settings reloaded =
-      reload_settings_();  // reads files, so it runs before the loop's lock is taken
+  Settings reloaded = reload_settings_();  // reads files, so it runs without the loop's lock
   loop_.wrap_handler([&] {
     const CommandLine& line = reloaded.command_line;
     for (const Problem& problem : line.problems) {

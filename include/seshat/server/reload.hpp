@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/reload.hpp - takes over new settings and credentials, after SIGHUP or a renewal.
+// seshat/server/reload.hpp - applies new settings and credentials while the node runs.
 //
 // Threads: the event loop. CertificateWatcher reads files on a thread of its own.
 #ifndef SESHAT_SERVER_RELOAD_HPP
@@ -29,7 +29,7 @@ inline void log_setting_changes(const Logger& logger, const Config& live,
   }
 }
 
-// Updates `used` with reloaded certificates and secrets, and logs each change. Returns the number
+// Moves the new certificates and secrets from `reloaded` into `used`, and logs each change. Returns the number
 // of changes. TLS can't be switched on or off while the node runs.
 inline std::size_t renew_credentials(const Logger& logger, Credentials& used,
                                      Credentials reloaded) {

@@ -6,9 +6,9 @@
 //
 // A reply is sent when it and all replies before it are complete.
 //
-// Messages of PUBLISH do not wait for replies: add_message() puts them after everything that can
-// be sent already. Only the replies of SUBSCRIBE and UNSUBSCRIBE stay in order with them. Text that
-// waits for a slow client is shared with the other subscribers; only short texts are copied.
+// Pub/Sub messages overtake incomplete replies: add_message() appends them directly to the output.
+// The exception is a reply to SUBSCRIBE or UNSUBSCRIBE, which later messages wait for. Messages
+// that pile up for a slow client share their memory with the other subscribers.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REPLY_QUEUE_HPP

@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/request_traces.hpp - where single requests spent their time, on all nodes.
 //
-//   maybe_begin_trace() ──> [ the request runs; node/raft_recorder.hpp records ] ──> end_trace() ──> pending
-//   finish_pending_traces() ── every peer has answered, or a timeout ──> steps ──> recent(), on_complete
+//   maybe_begin_trace() ──> the request runs, RaftRecorder records ──> end_trace() ──> pending
+//   pending ── all peers replied, or timeout ──> finish_pending_traces() ──> recent(), on_complete
 //
-// node/raft_recorder.hpp describes the steps.
+// node/raft_recorder.hpp describes the steps of a trace.
 //
-// A request is traced if its client asked for it (SESHAT.TRACE), if it is one in `one_in`, or if it
-// took `slower_than_ms`. For the last of these, every request is recorded while it runs.
+// A request is traced if its client asked for that (SESHAT.TRACE), if it is sampled (trace.one_in),
+// or if it is slow (trace.slower_than_ms). To catch slow requests, all requests are recorded.
 //
-// Cost:    one branch for each request while nothing is traced. At most kMaxTracesPerSecond traces are
-//          made from samples and slow requests; others are left out.
+// Cost:    one branch for each request while nothing is traced. Sampled and slow requests produce
+//          at most kMaxTracesPerSecond traces; the rest are dropped.
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUEST_TRACES_HPP
 #define SESHAT_SERVER_REQUEST_TRACES_HPP
@@ -159,7 +159,7 @@ class RequestTraces {
     std::uint64_t next_check_us = 0;
   };
 
-  // The value of TraceHandle::min_us that keeps a trace however fast its request was. Sampled
+  // The value of TraceHandle::min_us that means "keep the trace even if the request was fast". Sampled
   // traces and traces requested by a client use it.
   static constexpr std::uint32_t kAnyDuration = 1;
 
@@ -168,8 +168,7 @@ class RequestTraces {
   std::uint64_t sample_one_in_ = 0;
   std::uint64_t slow_threshold_us_ = 0;
   std::uint64_t request_count_ = 0;
-  RateLimiter rate_limit_{
-      kMaxTracesPerSecond};  // rate limit for traces that no client has requested
+  RateLimiter rate_limit_{kMaxTracesPerSecond};  // for traces that no client has requested
   std::deque<PendingTrace> pending_traces_;
   std::deque<RequestTrace> recent_traces_;
 };

@@ -6,7 +6,7 @@
 //                    Request: answered by the server, the cluster, or a backup
 //                    ├── MultiShardRequest       server/requests/multi_shard.hpp
 //                    ├── ReadRequest             server/requests/read.hpp
-//                    └── ReplicatedRequest           server/requests/write.hpp
+//                    └── ReplicatedRequest       server/requests/write.hpp
 //                        ├── WriteRequest        also MSET over shards: node/coordinator.hpp
 //                        └── TransactionRequest  server/requests/transaction.hpp
 //                    BlockingRequest: server/requests/waiting.hpp
@@ -21,9 +21,9 @@
 //              ├──>┴── kBlocked: BLPOP has found no element ───────┤ its timeout
 //              └─────> kReplaced: a move has split its keys ───────┘ its MultiShardRequest ends
 //
-// Requests in kQueued wait in one queue for each connection, in their order. No new request begins
-// until they are answered. When nothing else is in flight, the first one restarts alone. When it is
-// answered, the others restart together. MSET is never kReplaced; it restarts with a new route.
+// Requests in kQueued wait in their connection's retry queue, in request order. No new request
+// starts until they are answered. When nothing else is in flight, the oldest restarts alone. Once
+// it is answered, the others restart together. MSET is never kReplaced; it only gets a new route.
 //
 // If the client disconnects, queued requests are dropped. A running write may still commit.
 //
@@ -64,7 +64,7 @@
 namespace seshat {
 
 // The interface that a connection needs from the server. Requests in flight point to their
-// connection, so the server must keep a connection until it is idle(), even after a disconnect.
+// connection, so the server must keep a connection until its is_idle() is true, even after a disconnect.
 class ConnectionHost {
  public:
   virtual ~ConnectionHost() = default;
@@ -174,7 +174,7 @@ enum class WaitReason : std::uint8_t {
 // A request whose reply can't be sent yet, because it or an earlier reply is not complete.
 class Request : public Waiter, public QueuedReply {
  public:
-  // A request runs, awaits a retry, is blocked on keys, or was replaced by a MultiShardRequest.
+  // See the state diagram at the top of this file.
   enum class State : std::uint8_t { kRunning, kQueued, kBlocked, kReplaced };
 
   // Creates a request. `its_command` is null if the request executes nothing, and only carries a
@@ -205,13 +205,11 @@ class Request : public Waiter, public QueuedReply {
     return reply_receiver != nullptr ? reply_receiver->parent_request().sequence_number()
                                      : sequence_number_;
   }
-  // Releases the request's resources. Requests::finish() calls it before completing the reply.
+  // Releases the request's resources. InFlightRequests::finish() calls it before completing the reply.
   virtual void on_finish() {}
 
   // ---- For requests that may wait for keys, see BlockingRequest
-  [[nodiscard]] virtual bool is_blocking_command() const {
-    return false;
-  }  // true for blocking commands
+  [[nodiscard]] virtual bool is_blocking_command() const { return false; }
   // Returns whether the request has blocked at least once, because it found no data.
   [[nodiscard]] virtual bool has_blocked() const { return false; }
   // Blocks a command such as BLPOP after it has found no data. The call may delete the request.
@@ -225,12 +223,11 @@ class Request : public Waiter, public QueuedReply {
   InFlightRequests& requests;
   const Command* command;
   Route route;
-  SubRequestReceiver* reply_receiver =
-      nullptr;                            // receives the reply if this is a sub-request; else null
-  std::optional<Refusal> refusal_reason;  // the reason, if the request was refused
-  WriteTicket write_ticket;               // identifies the request's log entry, if any
-  std::optional<CommandTimer> timer;      // measures the command until its reply is complete
-  std::vector<std::string> args;          // arguments, kept for reads and blocking commands
+  SubRequestReceiver* reply_receiver = nullptr;  // null unless this is a sub-request
+  std::optional<Refusal> refusal_reason;         // nullopt unless the request was refused
+  WriteTicket write_ticket;                      // identifies the request's log entry, if any
+  std::optional<CommandTimer> timer;             // measures the command until its reply is complete
+  std::vector<std::string> args;                 // arguments, kept for reads and blocking commands
   // State for CLIENT TRACKING of the keys that the request's scripts read.
   ScriptTrackingTime script_tracking;
 
@@ -286,7 +283,7 @@ class ValueSizeEstimate {
       : max_estimate_bytes_(largest_bytes), estimate_bytes_(largest_bytes) {}
   // Returns the estimated size of one stored value.
   [[nodiscard]] std::size_t bytes() const { return estimate_bytes_; }
-  // Updates the estimated size of one value from a reply that contained `values` values.
+  // Updates the estimated size of one value from a reply of `reply_bytes` bytes. `values` is the number of stored values in that reply.
   void record_reply(std::size_t reply_bytes, std::size_t values) {
     const std::size_t least_bytes =
         std::min(max_estimate_bytes_, std::max(kMinEstimateBytes, max_estimate_bytes_ / 32));
@@ -357,8 +354,7 @@ class InFlightRequests {
   InFlightRequests& operator=(const InFlightRequests&) = delete;
 
   // ---- Beginning and ending
-  // Creates a request and appends it to the reply queue. Reserves `reserved_bytes` for the reply,
-  // plus the estimated size of the stored values in the reply. `values` is their number.
+  // Creates a request and appends it to the reply queue. `values` is the number of stored values that the reply may contain. The call reserves their estimated size plus `reserved_bytes`.
   template <class Type = Request, class... Arguments>
   Type& add(const Command* command, std::size_t reserved_bytes, std::size_t values = 0,
             Arguments&&... arguments);
@@ -443,9 +439,7 @@ class InFlightRequests {
   void delay_later_requests(Request& request) {
     if (!std::exchange(request.delays_later_requests_, true)) ++barrier_request_count_;
   }
-  // Returns whether the next request must wait until all earlier requests are answered. This is the
-  // case after delay_later_requests(), and after a change of the shard map, because a request with
-  // a new route could overtake earlier requests.
+  // Returns whether the next request must wait until all earlier requests are answered. That is so after delay_later_requests(). It is also so after a change of the shard map, because a request with a new route could overtake earlier requests.
   [[nodiscard]] bool must_drain() {
     if (replies.empty()) routing_epoch_ = routing.routing_epoch();
     return barrier_request_count_ != 0 || routing_epoch_ != routing.routing_epoch();
@@ -470,7 +464,7 @@ class InFlightRequests {
   }
 
   // ---- Clients that cache values (server/tracking.hpp)
-  // Records the command's keys for CLIENT TRACKING. Call it before the read, to miss no change.
+  // Records the command's keys for CLIENT TRACKING. Call it before the read, so that no change of these keys is missed.
   void track_read_keys(const Command& command, Args args);
   // Returns the current logical time of CLIENT TRACKING, or nullopt unless `command` is a script
   // whose reads are tracked. Call it before the script runs, and pass the result to
@@ -481,7 +475,7 @@ class InFlightRequests {
     return host.control().tracked_keys.change_clock();
   }
   // Records the keys that a script has read, for CLIENT TRACKING. `report` is the text that
-  // ScriptCallRecorder::report() returned for the script.
+  // ScriptCallRecorder::encode_report() returned for the script.
   void track_script_keys(ScriptTrackingTime tracking, std::string_view report) {
     if (tracking)
       host.control().tracked_keys.track_script_reads(
@@ -494,7 +488,7 @@ class InFlightRequests {
   }
 
   // ---- The client has stopped sending, or is gone
-  // Ends any blocking command, so that it pops no element for a client that may be gone.
+  // Ends any blocking command. The client may be gone, so an element popped for it could be lost.
   void on_end_of_input() {
     has_input_ended = true;
     if (blocking_request != nullptr) blocking_request->unblock_as_timed_out();
@@ -788,7 +782,7 @@ inline bool InFlightRequests::has_running_request() {
 
 // Refuses queued writes that a later request has overtaken, because a retry would reorder them.
 // This happens when an old leader refuses one write of a pipeline and a new leader executes a later
-// request. Locked or moved keys can't cause it: the shard then refuses the later requests, too.
+// request. A write that found a key locked or moved is never overtaken, because the shard refuses the later requests, too.
 inline void InFlightRequests::refuse_overtaken_writes() {
   if (blocking_request != nullptr && blocking_request->has_blocked())
     record_execution(*blocking_request);

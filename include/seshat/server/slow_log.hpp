@@ -2,7 +2,7 @@
 // seshat/server/slow_log.hpp - what operators see of requests: SLOWLOG, LATENCY and MONITOR.
 //
 //   SlowLog          the last commands that took longer than a threshold, newest first
-//   LatencyMonitor   for each kind of event, one sample a second of those that took longest
+//   LatencyMonitor   the highest latency of each second, for each kind of event
 //   Monitor          shows the requests of a node's clients as they arrive
 //
 // Passwords are never logged. The numbers of entries and samples, and their sizes, are bounded as
@@ -146,7 +146,8 @@ inline void append_line_prefix(std::string& out, std::uint64_t wall_us, std::str
 // Collects the output of MONITOR, in the format of Redis:
 //   +1700000000.123456 [0 127.0.0.1:50000] "set" "key" "value"
 //
-// Bounds: kMaxBufferedLineBytes for each iteration of the event loop. Further requests are only counted.
+// Bounds: one event loop iteration buffers kMaxBufferedLineBytes of output. Requests beyond that
+//         are counted, but not shown.
 // Cost:   one comparison for each request while nobody watches.
 class Monitor {
  public:

@@ -3,14 +3,14 @@
 //
 //   sockets ──> one epoll for all of them ──> wakes the event loop ──> take(): all that are ready
 //
-// asio tries to read before it waits. Clients that wait for each reply have not sent anything by
-// then, which wastes one system call per request. EpollWatch registers each socket once, and epoll
-// reports every change. On systems without epoll, AsioWatch uses asio.
+// asio tries to read from a socket before it waits for data. Most clients wait for a reply before
+// they send more, so that read finds nothing and wastes one system call per request. EpollWatch
+// avoids this by registering each socket with epoll once. Systems without epoll use AsioWatch.
 //
-// Guarantees: After await(), take() reports the socket when it is ready. It may also report sockets
-//             that are not.
-// Threads:    take() belongs to the event loop. await() may be called on any thread, by one at a
-//             time for a socket.
+// Guarantees: After await(), take() reports the socket when it is ready. take() may also report
+//             sockets that are not ready.
+// Threads:    only the event loop calls take(). Any thread may call await(), but calls for the same
+//             socket must not overlap.
 #ifndef SESHAT_SERVER_SOCKET_WATCH_HPP
 #define SESHAT_SERVER_SOCKET_WATCH_HPP
 
@@ -137,8 +137,7 @@ inline asio::error_code AsioWatch::await(WatchedSocket& socket, SocketInterest i
   const auto signal = [this, watched = socket.weak_from_this(),
                        interest](const asio::error_code& error) {
     if (error == asio::error::operation_aborted) return;
-    ready_events_.push_back(
-        {watched, interest});  // errors count as ready; the next read or write reports them
+    ready_events_.push_back({watched, interest});  // the next read or write reports any error
   };
   socket.socket.async_wait(wait, signal);
   return {};

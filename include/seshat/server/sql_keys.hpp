@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/sql_keys.hpp - the keys of the cluster for SQL. It implements sql/keys.hpp.
+// seshat/server/sql_keys.hpp - gives SQL access to Redis keys. It implements sql/keys.hpp.
 //
-// Commands of queries run as those of a client inside the process, whose requests are forwarded to
-// their leaders. The rows of an outbox become one log entry (kv/outbox.hpp).
+// A Redis command from an SQL query runs through an in-process client, and is forwarded to the
+// leader of its shard. Commands from seshat.at_commit() wait as rows in an outbox table. A batch of
+// these rows becomes one log entry per shard (kv/outbox.hpp).
 //
 // Threads: see sql/keys.hpp. The event loop makes all other calls.
 #ifndef SESHAT_SERVER_SQL_KEYS_HPP
@@ -43,8 +44,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
         store_(store),
         database_count_(static_cast<std::uint32_t>(config.client.databases)),
         limits_(limits) {
-    // Use the size limit that all nodes share, because any node may have to execute a Redis command
-    // that an SQL transaction has committed.
+    // After an SQL transaction commits, any node may have to execute its Redis commands. So use the size limit that all nodes share.
     limits_.max_request_size_bytes = config.cluster_max_request_bytes();
   }
 

@@ -67,9 +67,7 @@ struct MemoryUse {
   std::uint64_t limit_bytes = 0;
 };
 
-// Appends this process's lines of INFO memory. All memory whose use is unknown is reported as
-// fragmentation, because asking malloc for its free memory would stop all threads for up to a
-// second.
+// Appends this process's lines of INFO memory. Asking malloc for its free memory would stop all threads for up to a second. So all memory that `use` does not account for is reported as fragmentation.
 inline void append_memory_section(std::string& out, const MemoryUse& use) {
   const ProcessMemory now = process_memory();
   const std::uint64_t data_bytes = std::min(use.data_bytes, now.used_bytes);
@@ -167,13 +165,13 @@ namespace seshat {
 class ServerStats {
  public:
   struct CommandStats {
-    Histogram latencies;               // latencies of the calls
+    Histogram latencies;
     std::uint64_t failed_calls = 0;    // calls that returned an error
     std::uint64_t rejected_calls = 0;  // calls refused before they ran; not timed
     std::uint64_t nested_calls = 0;    // calls inside transactions and scripts; not timed
   };
   struct RequestSummary {
-    std::string_view client_address;  // the client's address
+    std::string_view client_address;
     std::string_view client_name;
     std::string_view command;
     bool is_write = false;
@@ -194,12 +192,11 @@ class ServerStats {
   std::uint64_t longest_iteration_us = 0;
   std::uint64_t socket_reads = 0;    // reads from client sockets
   std::uint64_t socket_writes = 0;   // writes to client sockets
-  std::uint64_t threaded_reads = 0;  // reads by I/O threads; included in `reads`
+  std::uint64_t threaded_reads = 0;  // reads by I/O threads; included in socket_reads
   std::uint64_t threaded_writes = 0;
   std::uint64_t keyspace_hits = 0;  // keys that reads have found
   std::uint64_t keyspace_misses = 0;
-  // The number of requests that a cluster with a sharded database 0 refuses. They are counted even
-  // if database 0 is not sharded.
+  // The number of requests that would fail if database 0 were sharded. They are counted whether or not it is.
   std::uint64_t cross_slot_commands = 0;
   // The number of requests that use several databases. Such requests fail if the cluster has more
   // than one shard.

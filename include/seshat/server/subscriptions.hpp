@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/subscriptions.hpp - which clients of this node have subscribed to which channels.
 //
-//   SUBSCRIBE news      add()    ──> channels        "news" ──> clients 7, 9
-//   PSUBSCRIBE n*       add()    ──> patterns        "n*"   ──> client 8
-//   PUBLISH news hello  match()  ──> visit(null, [7, 9]), visit("n*", [8])
+//   SUBSCRIBE news      add()             ──> channels   "news" ──> clients 7, 9
+//   PSUBSCRIBE n*       add()             ──> patterns   "n*"   ──> client 8
+//   PUBLISH news hello  visit_receivers() ──> visit(null, [7, 9]), visit("n*", [8])
 //
 // The caller sends the messages. It encodes a message once for each protocol and pattern, and all
 // clients share that text.
@@ -50,10 +50,9 @@ using SharedText = std::shared_ptr<const std::string>;
 struct PublishedMessage {
   std::string_view channel;
   std::string_view text;
-  bool is_sharded = false;  // sent with SPUBLISH
-  std::optional<bool> tls_filter =
-      {};                      // if set, deliver only to TLS (true) or non-TLS (false) clients
-  std::uint32_t database = 0;  // database that the publisher has selected
+  bool is_sharded = false;              // sent with SPUBLISH
+  std::optional<bool> tls_filter = {};  // true: only to TLS clients; false: only to the others
+  std::uint32_t database = 0;           // database that the publisher has selected
 
   [[nodiscard]] SubscriptionKind kind() const {
     return is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel;
@@ -85,9 +84,7 @@ struct PublishedMessage {
 // The subscriptions of one client, owned by the client's session.
 class Subscriber {
  public:
-  // Returns whether the client has any subscription.
   [[nodiscard]] bool has_subscriptions() const { return !subscribed_names_.empty(); }
-  // Returns how many subscriptions of this kind the client has.
   [[nodiscard]] std::size_t subscription_count(SubscriptionKind kind) const {
     return counts_by_kind_[static_cast<std::size_t>(kind)];
   }
@@ -147,7 +144,7 @@ class Subscriptions {
     subscriber = Subscriber();
   }
 
-  // The progress of match() for one message, so that matching can pause and resume.
+  // The progress of visit_receivers() for one message, so that matching can pause and resume.
   struct MatchCursor {
     std::optional<std::string> next_pattern;  // nullopt: matching has not begun
     bool has_ended = false;

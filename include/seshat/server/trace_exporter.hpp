@@ -3,11 +3,11 @@
 //
 //   event loop ── add() ──> [ at most kMaxQueuedTraces traces ] ──> own thread ──> POST /v1/traces
 //
-// A trace consists of one span for each step. Spans of other nodes are sent by the node that served
-// the request, with the other node's service.instance.id.
+// Each step of a trace becomes one span. The node that served the request sends all spans. A span
+// that ran on another node carries the service.instance.id of that node.
 //
-// Guarantees: add() never waits. Traces that find no room, or that the collector does not accept,
-//             are dropped; the log says so.
+// Guarantees: add() never waits. Traces are dropped, with a warning in the log, if the queue is
+//             full or the collector does not accept them.
 // Threads:    any.
 // See:        https://opentelemetry.io/docs/specs/otlp/ (JSON Protobuf Encoding)
 #ifndef SESHAT_SERVER_TRACE_EXPORTER_HPP

@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/tracking.hpp - which clients cache which keys (CLIENT TRACKING).
 //
-//   GET k                                 track_key()   k ──> clients 7, 9
-//   an entry has changed k                invalidate_keys()     visit([k], [7, 9])
-//   CLIENT TRACKING ON BCAST PREFIX a:    add_prefix() a: ──> client 8
-//   an entry has changed a:1 and a:2      invalidate_keys()     visit([a:1, a:2], [8])
+//   GET k                                track_key()         k ──> clients 7, 9
+//   a log entry changes k                invalidate_keys()   visit([k], [7, 9])
+//   CLIENT TRACKING ON BCAST PREFIX a:   add_prefix()        a: ──> client 8
+//   a log entry changes a:1 and a:2      invalidate_keys()   visit([a:1, a:2], [8])
 //
-// A key is remembered before it is read, and forgotten when clients are told about a change. A read
-// that is under way may return the value from before or after this change. So the message follows
-// its reply (server/reply_queue.hpp), and the client drops what it got. This also holds if another
-// node executes the read, as a part of a transaction.
+// Tracking of a key starts before the key is read, and ends when an invalidation is sent. A read in
+// flight at that time may still return the old value. So the invalidation is sent after the read's
+// reply (server/reply_queue.hpp), and the client drops the value from its cache. This also holds if
+// another node executes the read as part of a transaction.
 //
-// Memory:  kMaxBytes. If clients cache more, they are told to forget some keys.
+// Memory:  at most kMaxBytes. Beyond that, keys are evicted, and their clients get invalidations.
 // Threads: one at a time (the event loop).
 // Needs:   format/records.hpp, kv/applied_reports.hpp, resp.hpp. No other part of the server.
 #ifndef SESHAT_SERVER_TRACKING_HPP
@@ -71,9 +71,8 @@ struct ClientTracking {
   Mode mode = Mode::kOff;
   bool skips_own_writes = false;          // NOLOOP: no invalidations for the client's own writes
   bool is_after_caching_command = false;  // the last request was CLIENT CACHING
-  std::uint64_t redirect_client_id =
-      0;                            // id of the client that gets the invalidations; 0: no redirect
-  bool is_redirect_broken = false;  // the redirect target has disconnected
+  std::uint64_t redirect_client_id = 0;   // receiver of the invalidations; 0: no redirect
+  bool is_redirect_broken = false;        // the redirect target has disconnected
   // The key prefixes that the client tracks in BCAST mode.
   std::set<std::string, std::less<>> prefixes;
   std::size_t memory_bytes = 0;  // estimated memory of `prefixes`
@@ -221,7 +220,7 @@ class TrackedKeys {
   std::size_t key_client_pair_count_ = 0;
   std::string next_key_to_evict_;  // the key at which evict_excess_keys() continues
   ClientsByName clients_by_prefix_;
-  std::map<std::size_t, std::size_t> prefix_count_by_length_;  // number of prefixes of each length
+  std::map<std::size_t, std::size_t> prefix_count_by_length_;
   // The id of the client that wrote each log entry, for the NOLOOP option of CLIENT TRACKING.
   std::map<std::pair<GroupId, Index>, std::uint64_t> writer_by_log_entry_;
   // A logical clock that advances with each batch of changed keys.
@@ -280,7 +279,7 @@ inline void TrackedKeys::update_client_options(std::uint64_t client, const Clien
   }
 }
 
-// ---- Remembering --------------------------------------------------------------------------------
+// ---- Tracking -----------------------------------------------------------------------------------
 
 inline void TrackedKeys::track_key(std::uint64_t client, std::string_view key) {
   auto known = clients_by_key_.find(key);
@@ -296,7 +295,7 @@ inline void TrackedKeys::track_key(std::uint64_t client, std::string_view key) {
   ++key_client_pair_count_;
 }
 
-// ---- Forgetting ---------------------------------------------------------------------------------
+// ---- Invalidating -------------------------------------------------------------------------------
 
 template <class Visit>
 TrackedKeys::ClientsByName::iterator TrackedKeys::invalidate_key(ClientsByName::iterator key,

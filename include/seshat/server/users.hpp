@@ -1,16 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/users.hpp - the users that clients of this node can log in as.
 //
-//   ACL SETUSER ──> every node: UserChangeQueue (kv/users.hpp) ──> Users::apply_cluster_changes() ────────┐
-//   client.acl_file of this node ──> read_acl_file() ──> Users::set_acl_file_users() ─┴─> find()
+//   ACL SETUSER ──> every node's UserChangeQueue (kv/users.hpp) ──> apply_cluster_changes() ─┐
+//   this node's client.acl_file ──> read_acl_file() ──> set_acl_file_users() ──> find() <────┘
 //
-// Users of client.acl_file exist on this node alone. They take precedence over users of the cluster
-// with the same name, and commands can't change them. So an administrator whom the rules of the
-// cluster have locked out can still log in.
+// Users from client.acl_file exist on this node alone. They take precedence over cluster users with
+// the same name, and commands can't change them. So if the cluster's rules lock everyone out, an
+// administrator can still log in as a user from the file.
 //
-// A new node does not know the users of its cluster before it has the data. Until then, only users
-// of client.acl_file can log in. All other clients are newcomers: they may only ask for the state
-// of the node.
+// A new node learns the cluster's users when it receives the data. Until then, only users from
+// client.acl_file can log in. All other clients may only query the state of the node.
 //
 // Threads: one at a time.
 #ifndef SESHAT_SERVER_USERS_HPP
@@ -146,9 +145,9 @@ class Users {
     cluster_accounts_.emplace(acl::kDefaultUser, Account{acl::default_user(), nullptr});
   }
 
-  Accounts cluster_accounts_;   // users of the cluster
-  Accounts acl_file_accounts_;  // users of client.acl_file
-  // The only account until the cluster's users are loaded: the default user, limited to a few
+  Accounts cluster_accounts_;   // stored in the cluster
+  Accounts acl_file_accounts_;  // defined on this node alone
+  // Replaces the cluster's accounts until they are loaded. It is the default user, limited to a few
   // commands such as PING and INFO.
   std::optional<Account> restricted_default_account_;
   std::uint64_t last_account_id_ = 0;

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/copy.hpp - this node's copy of the database, and what it is good for.
+// seshat/sql/copy.hpp - this node's copy of the SQL database, and the roles that it can take.
 //
-// A replica has only WAL that the log contains, so it can always follow the log. A primary writes its
-// WAL and its tables first, and logs the WAL later. If another server takes over, what it has not
-// logged must be undone.
+// A replica gets all its WAL from the Raft log, so it never diverges from that log. A primary can
+// diverge, because it writes its WAL and tables to disk before the WAL reaches the Raft log. If
+// another server takes over, the old primary must undo the changes that never reached the log.
 //
 // Threads: none inside.
 #ifndef SESHAT_SQL_COPY_HPP

@@ -38,10 +38,8 @@ struct GroupView {
   std::optional<NodeId> transfer_target;  // target of a requested leadership transfer; 0: any node
   // The metadata of PostgreSQL's replicated WAL.
   WalMetadata log;
-  bool may_create_database =
-      false;  // whether this node, as leader, may create the initial SQL database
-  std::optional<std::uint64_t>
-      recovery_id;  // random id of the last `seshat recover`; 0: none; nullopt: not known yet
+  bool may_create_database = false;          // as leader, this node may create the initial database
+  std::optional<std::uint64_t> recovery_id;  // last `seshat recover`; 0: none; nullopt: unknown
 
   // Returns a name for the database's history, which changes with each restore or recovery. WAL
   // positions and transaction ids are unique only within one history.
@@ -60,7 +58,7 @@ class Group {
   // block or call set_listener().
   class Listener {
    public:
-    // Called when view() has changed. The leader omits the call if only new WAL was appended.
+    // Called when view() has changed. On the leader, new WAL alone does not cause a call.
     virtual void on_view_changed() = 0;
     virtual void on_message(NodeId from, const EncodedMessage& message) = 0;
     // Offers a message on a fast path that bypasses the event loop. The sender is not checked yet,
@@ -98,8 +96,7 @@ class Group {
   // Confirms that this node leads in `term`, by its lease or by asking a majority. `done` gets true
   // if no other node had taken over before this call.
   virtual void confirm_leadership(Term term, Done done) = 0;
-  // Requests a leadership transfer by setting View::transfer_target for a few seconds, so that the
-  // Keeper can stop PostgreSQL first. nullopt cancels the request.
+  // Requests a leadership transfer by setting GroupView::transfer_target for a few seconds. PostgresSupervisor then stops PostgreSQL and performs the transfer. nullopt cancels the request.
   virtual void request_transfer(std::optional<NodeId> to) = 0;
   // Sets the nodes that are ready to become the primary. `seshat transfer-leader` waits until its
   // target is among them.

@@ -1,26 +1,28 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/keeper.hpp - keeps this node's PostgreSQL server in the role that the SQL group gives it.
+// seshat/sql/keeper.hpp - keeps this node's PostgreSQL in the role that the SQL group gives it.
 //
-//   the copy is    on the leader                               on another node
-//   none           creates the first database, or hands over   clones the primary
-//   deposed        hands over                                  rewinds
-//   a replica      replays all WAL, then is promoted           replays the WAL
-//   a primary      starts, logs its WAL, admits clients        stays stopped
+// The action depends on this node's copy of the database (CopyRole), and on its Raft role:
 //
-// Each step looks at the log and the server, and does the next thing. So a restart needs no code of
-// its own.
+//   copy             on the Raft leader                                    on another node
+//   none             creates the first database, or transfers leadership   clones the primary
+//   former primary   transfers leadership                                  runs pg_rewind
+//   replica          replays all WAL, then is promoted                     replays the WAL
+//   primary          starts, streams its WAL to Raft, admits clients       stays stopped
+//
+// Each step() derives the next action from the current state of the Raft log and of PostgreSQL. So
+// a restart of the node needs no special code.
 //
 // Guarantees:
-// 1. A server is promoted only when it has replayed every complete record of the log.
-// 2. A primary serves only in the term in which it was started, and only after the log has all WAL
-//    that it had then. So no client sees a row that another primary could lack.
-// 3. The record of the copy is on disk before the server does what it says.
-// 4. A copy stays until its replacement is complete, unless the disk has no room for both and a
-//    majority has a copy without it.
-// 5. Commits are acknowledged, and pieces are deleted, only if a majority has a copy.
-// 6. A promotion deposes the old primary, so it needs a majority of replicas. Without one, the old
-//    primary leads again, or the other nodes clone the leader's replica first.
-// 7. In a planned handover, the primary logs all its WAL and becomes a replica.
+// 1. A server is promoted only after it has replayed every complete WAL record in the Raft log.
+// 2. A primary serves only in the term in which it was started. Before it serves, all its existing
+//    WAL must be in the Raft log. So no client sees a row that another primary could lack.
+// 3. A new role is stored on disk (LocalCopyMetadata) before the server acts in that role.
+// 4. A copy is kept until its replacement is complete. It is deleted earlier only if the disk has
+//    no room for both, and the other nodes with a copy form a majority.
+// 5. Commits are acknowledged, and old WAL is deleted from the log, only if a majority has a copy.
+// 6. A promotion invalidates the old primary's copy, so it needs replicas on a majority of the
+//    voters. Otherwise the old primary leads again, or other nodes first clone the leader's copy.
+// 7. In a planned leadership transfer, the primary sends all its WAL to Raft and becomes a replica.
 //
 // Threads: one owner. The simulator runs this code with a model of PostgreSQL.
 #ifndef SESHAT_SQL_KEEPER_HPP
@@ -63,7 +65,7 @@ class PostgresSupervisor {
         next_piece_to_write_(copy_metadata_.next_piece) {}
 
   // Takes the next action that makes PostgreSQL a primary or a standby, as the Raft group requires.
-  // Call it when the group's View has changed, and every few milliseconds while needs_frequent_steps().
+  // Call it when Group::view() has changed, and every few milliseconds while needs_frequent_steps().
   void step(std::uint64_t now_ms);
   [[nodiscard]] bool needs_frequent_steps() const {
     return (postgres_state_ != Activity::kStopped && postgres_state_ != Activity::kReplica &&
@@ -94,7 +96,7 @@ class PostgresSupervisor {
   using Activity = Postgres::LifecycleState;
   using CopyMethod = Postgres::CopyMethod;
 
-  // How often the keeper saves its progress, checks the WAL replay, and maintains the log.
+  // How often the supervisor saves its progress, checks the WAL replay, and maintains the log.
   static constexpr std::uint64_t kMaintenanceIntervalMs = 500;
   // The minimum time between two attempts to transfer leadership.
   static constexpr std::uint64_t kTransferRetryIntervalMs = 250;
@@ -114,7 +116,6 @@ class PostgresSupervisor {
     std::uint64_t deadline_ms = 0;  // deadline of the current phase
   };
 
-  // Returns whether this node has a copy of the SQL database.
   [[nodiscard]] bool has_database_copy() const {
     return copy_role_ == CopyRole::kReplica || copy_role_ == CopyRole::kPrimary;
   }
@@ -218,8 +219,7 @@ class PostgresSupervisor {
   std::uint64_t now_ms_ = 0;
   // The SQL group's state, as this node knows it.
   GroupView view_;
-  Result<DatabaseIdentity> postgres_build_ =
-      DatabaseIdentity{};  // version and platform of the local PostgreSQL
+  Result<DatabaseIdentity> postgres_build_ = DatabaseIdentity{};  // local version and platform
   // What the local PostgreSQL server is currently doing.
   Activity postgres_state_ = Activity::kStopped;
   CopyRole copy_role_ = CopyRole::kUnknown;
@@ -263,8 +263,7 @@ class PostgresSupervisor {
   std::uint64_t proposed_trim_point_ = 0;
   std::optional<LeadershipTransfer> leadership_transfer_;
   std::uint64_t next_transfer_attempt_ms_ = 0;
-  std::uint64_t primary_wait_start_ms_ =
-      0;  // when this leader began to wait for PostgreSQL to serve
+  std::uint64_t primary_wait_start_ms_ = 0;  // start of the leader's wait for PostgreSQL to serve
 
   // The last problem with the local PostgreSQL server, or empty if there is none.
   std::string last_error_;
@@ -416,8 +415,7 @@ inline void PostgresSupervisor::step_as_leader() {
     promote_if_ready();
 }
 
-// Waits for more nodes to have a PostgreSQL standby, which this leader needs before it promotes its
-// own standby. At first it only waits, because the nodes' status reports are usually in flight.
+// This leader may promote its PostgreSQL standby only when more nodes have a standby. At first this function only waits, because the nodes' status reports are usually in flight.
 // Then it tries to transfer leadership to the old primary, unless that would abort a clone. If
 // there is no transfer, it lets the other nodes clone this node's standby.
 inline void PostgresSupervisor::await_replicas() {
@@ -689,9 +687,7 @@ inline bool PostgresSupervisor::write_wal() {
   return next_piece_to_write_ == view_.log.next;
 }
 
-// Syncs the WAL files and stores the metadata `copy`. On failure, returns false and resets
-// next_piece_to_write_ so that the unsynced WAL is written again: a failed fsync may lose data even if the
-// next one succeeds.
+// Syncs the WAL files and stores the metadata `copy`. Returns false on failure. A failed fsync may lose data even if the next one succeeds, so the unsynced WAL is then written again.
 inline bool PostgresSupervisor::save_copy_metadata(const LocalCopyMetadata& copy) {
   const Result<void> saved = postgres_.save_copy_metadata(copy);
   if (saved) copy_metadata_ = copy;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/keys.hpp - the keys of the cluster, for SQL queries and for seshat.at_commit().
+// seshat/sql/keys.hpp - access to Redis keys, for SQL queries and for seshat.at_commit().
 //
 // server/sql_keys.hpp implements this interface.
 //

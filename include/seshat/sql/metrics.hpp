@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/metrics.hpp - figures about SQL on one node, for /metrics and /sql.
+// seshat/sql/metrics.hpp - the metrics of one node's SQL service, for /metrics and /sql.
 //
 // Threads: none inside.
 #ifndef SESHAT_SQL_METRICS_HPP
@@ -14,7 +14,7 @@ namespace seshat::sql {
 struct Metrics {
   std::string not_serving_reason;  // why SQL clients can't reach a primary; empty if they can
   bool is_primary = false;
-  std::uint64_t primary_node_id = 0;   // node id of the primary; 0: there is none
+  std::uint64_t primary_node_id = 0;   // 0: there is no primary
   std::string restart_blocked_reason;  // why a rolling restart must wait for this node, or empty
   bool are_commits_blocked = false;    // true while no majority has a copy of the SQL database
   bool is_archiving_failing = false;

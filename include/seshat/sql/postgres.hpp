@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres.hpp - what the keeper needs of a PostgreSQL server.
+// seshat/sql/postgres.hpp - the interface to this node's PostgreSQL server.
 //
-// sql/postgres/server.hpp implements this interface with real programs, and the simulator with a model.
+// sql/postgres/server.hpp implements it with the real PostgreSQL. The simulator uses a model.
 //
-// Threads: the keeper's. Calls may wait for the disk or for an answer of the server, but not for long
-//          work: poll() tells when that has ended.
+// Threads: the thread of PostgresSupervisor. A call may block on the disk or on a query. Long
+//          operations run in the background, and poll() reports when they have ended.
 #ifndef SESHAT_SQL_POSTGRES_HPP
 #define SESHAT_SQL_POSTGRES_HPP
 
@@ -20,7 +20,7 @@
 
 namespace seshat::sql {
 
-// The interface through which sql::Keeper controls this node's PostgreSQL server and its files.
+// The interface through which PostgresSupervisor controls this node's PostgreSQL server and its files.
 class Postgres {
  public:
   // The lifecycle state of the PostgreSQL server.
@@ -49,9 +49,9 @@ class Postgres {
   // The state of the PostgreSQL server, as poll() reports it.
   struct Status {
     LifecycleState lifecycle_state = LifecycleState::kStopped;
-    // Why the server or begin_database_copy() has failed. poll() reports it once, with Activity::kStopped.
+    // Why the server or begin_database_copy() has failed. poll() reports it once, in the state kStopped.
     std::optional<Error> failure = {};
-    // Set once, with Activity::kStopped, when begin_database_copy() has finished and synced the new data
+    // Set once, in the state kStopped, when begin_database_copy() has finished and synced the new data
     // directory. The directory has the WAL at least up to this position. Every change in a cloned
     // or rewound directory is also in the Raft log.
     std::optional<Lsn> copied_to_lsn = {};
@@ -103,7 +103,7 @@ class Postgres {
   [[nodiscard]] virtual Result<void> install_copy(const LocalCopyMetadata& copy) = 0;
   // Turns a primary into a standby, if it has shut down cleanly and `log` has all its WAL.
   virtual void demote(const WalMetadata& log) = 0;
-  // Starts the PostgreSQL server in the role `as`: primary or replica.
+  // Starts the PostgreSQL server in the given role: primary or replica.
   virtual void start(LocalCopyMetadata::Kind as) = 0;
 
   // ---- while the server is a replica

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/reports.hpp - what the nodes tell each other about their servers, and what follows from it.
+// seshat/sql/reports.hpp - the status reports that nodes exchange about their PostgreSQL servers.
 //
 // Threads: none inside.
 #ifndef SESHAT_SQL_REPORTS_HPP
@@ -64,14 +64,13 @@ struct Report {
   // The node's Raft term if its PostgreSQL replica is ready to follow any new primary's timeline;
   // otherwise 0.
   Term replica_in = {};
-  // The Raft term in which the node leads and lets other nodes clone its PostgreSQL replica; 0:
-  // none.
+  // The node's Raft term if it is the leader and other nodes may clone its PostgreSQL replica; otherwise 0.
   Term source_in = {};
   // Whether the node's data directory can start as the primary without a promotion.
   bool can_resume = false;
   // Whether the node's PostgreSQL runs, and has caught up with the replicated WAL.
   bool is_current = false;
-  // The sequence number of the first WAL chunk (Piece) that the node has not archived yet.
+  // The number of the first WAL piece that the node has not archived yet.
   std::uint64_t archives_from = 0;
   // The fields below are mainly for operators.
   Lsn position = 0;             // WAL position replayed; on the primary, the end of the WAL
@@ -86,7 +85,6 @@ struct Report {
 // Keeps each node's latest Report about its PostgreSQL server, and answers queries from them.
 class Reports {
  public:
-  // The interval at which a node sends its status report.
   static constexpr std::uint64_t kReportIntervalMs = 500;
   static constexpr std::uint64_t kReportLifetimeMs = 4 * kReportIntervalMs;
 

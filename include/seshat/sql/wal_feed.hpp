@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/wal_feed.hpp - carries the WAL of the primary into the log, and says how far it is safe.
+// seshat/sql/wal_feed.hpp - proposes the primary's WAL to Raft, and acknowledges it once safe.
 //
-//   PostgreSQL ── propose_wal() ──> Piece ──> Group::propose() ──> acknowledge_when_safe() ──> acknowledge
+//   PostgreSQL ──> propose_wal() ── WalPiece ──> Group::propose()
+//       ^                                              │ committed
+//       └────────── acknowledge_when_safe() <──────────┘
 //
-// For PostgreSQL, this is its synchronous standby: a commit waits for the acknowledgement. After a
-// piece that does not count, the feed is broken, and the keeper makes a new one.
+// PostgreSQL treats the feed as its synchronous standby: a commit waits for the acknowledgement. If
+// a proposal fails or is rejected, the feed is broken, and PostgresSupervisor creates a new feed.
 //
 // Threads: any. One thread at a time calls propose_wal().
 #ifndef SESHAT_SQL_WAL_FEED_HPP
@@ -32,7 +34,7 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   static constexpr std::size_t kMaxUncommittedBytes = 1 << 20;
 
   // Creates a feed that proposes WAL to `group` in `term`. `first` gives the number, timeline and
-  // WAL position of the first chunk to propose; it has no bytes.
+  // WAL position of the first piece to propose; it has no bytes.
   WalFeed(Group& group, Term term, WalPiece first)
       : group_(group),
         term_(term),
@@ -42,12 +44,12 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   // Returns the number, timeline and WAL position at which the feed starts. Call it only before the
   // first propose_wal().
   [[nodiscard]] const WalPiece& first_piece() const { return next_piece_; }
-  // Sets the callback that is told how far the WAL is safely replicated. The callback must not
+  // Sets the callback that receives the position up to which the WAL is safely replicated. The callback must not
   // block. Call this function before propose_wal().
   void set_acknowledge_callback(std::function<void(Lsn)> acknowledge) {
     const std::lock_guard lock(mutex_);
     acknowledge_callback_ = std::move(acknowledge);
-    acknowledge_when_safe();  // acknowledge WAL that is already in the Raft log: commits may wait for it
+    acknowledge_when_safe();  // commits may be waiting for WAL that is already in the Raft log
   }
 
   // Proposes the next `bytes` of the WAL to Raft, as one log entry.
@@ -110,7 +112,7 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   const Term term_;
   mutable std::mutex mutex_;
   std::condition_variable proposal_done_;
-  // The number, timeline and WAL position of the next WAL chunk to propose.
+  // The number, timeline and WAL position of the next piece to propose.
   WalPiece next_piece_;
   // The position up to which the WAL is in the Raft log.
   Lsn committed_wal_end_;

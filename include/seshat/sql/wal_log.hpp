@@ -1,19 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/wal_log.hpp - the write-ahead log (WAL) of PostgreSQL, as the SQL group has agreed on it.
+// seshat/sql/wal_log.hpp - PostgreSQL's write-ahead log (WAL), as replicated by the SQL group.
 //
-//   piece      7       8       9            10      11
-//   WAL     ───────┬───────┬─────────╴
-//                  timeline 1      ╰──────┬───────┬─────> timeline 2
-//           ^ first                ^ fork         ^ end
+//   piece       7       8       9      10      11
+//   WAL     ├───────┼───────┼─────┬─╴                  timeline 1
+//                                 ╰────────┼───────┤   timeline 2
+//           ^ start               ^ fork           ^ end
 //
-// The primary server streams its WAL to its node, which proposes it in pieces. A piece counts only
-// if it continues the log exactly where it ends. PostgreSQL hears only of pieces that count.
+// The primary streams its WAL to its node, which proposes the WAL to Raft in pieces. A piece is
+// accepted only if it begins exactly where the WAL ends, or begins a new timeline. Only accepted
+// pieces are acknowledged to PostgreSQL.
 //
-// A server that is promoted begins a timeline. Two servers may choose the same number for theirs, so
-// a random token identifies it. The fork may lie before the end of the log: an incomplete record
-// belongs to no commit.
+// A promoted server begins a new timeline. Two servers may choose the same timeline number, so each
+// timeline also has a random id. If the WAL ends with an incomplete record, the fork lies before
+// that record. This loses nothing, because no commit depends on an incomplete record.
 //
-// A node keeps pieces until enough nodes have them in the files of their servers (sql/keeper.hpp).
+// A piece is kept until enough nodes have written it to PostgreSQL's WAL files (sql/keeper.hpp).
 //
 // Threads: none inside.
 #ifndef SESHAT_SQL_WAL_LOG_HPP
@@ -59,7 +60,7 @@ struct Timeline {
   friend bool operator==(const Timeline&, const Timeline&) = default;
 };
 
-// Describes a new WAL timeline. Only the timeline's first Piece carries this record.
+// Describes a new WAL timeline. Only the timeline's first WalPiece carries this record.
 struct TimelineStart {
   DatabaseIdentity database;
   std::uint32_t parent = 0;  // number of the parent timeline; 0: the database is new
@@ -89,7 +90,7 @@ struct Entry {
   std::uint32_t version = kFormatVersion;
 };
 
-// The metadata of the replicated WAL. The WAL bytes are stored separately, as Piece records.
+// The metadata of the replicated WAL. The WAL bytes are stored separately, as WalPiece records.
 struct WalMetadata {
   using Message = proto::SqlWalLog;
   // How many PostgreSQL timelines are remembered. Beyond that, the oldest is dropped.
@@ -146,7 +147,7 @@ struct WalMetadata {
   friend bool operator==(const WalMetadata&, const WalMetadata&) = default;
 };
 
-// Serializes a sql::Entry, sql::WalMetadata or sql::Copy record as protobuf.
+// Serializes a sql::Entry, sql::WalMetadata or sql::LocalCopyMetadata record as protobuf.
 template <class Record>
 [[nodiscard]] std::string encode(const Record& record) {
   return protobuf::encode<typename Record::Message>(record);

@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/batch_scans.hpp - scans of a batch, for KEYS and SCAN in log entries.
 //
-//   rows of RocksDB that the batch has not changed ─┬─> scan_with_changes()
-//   rows that it has written, sorted               ─┘
+//   rows in RocksDB that the batch has not changed ─┬─> scan_with_changes()
+//   rows that the batch has written, sorted ────────┘
 //
-// Deleted rows can't count as steps, because replicas compact them at different times. A script
-// could step over the same ones for hours. So ranges without rows are remembered if they took long,
-// and later scans skip them. That changes no result.
+// A scan must step over deleted rows. Replicas compact those rows at different times, so the steps
+// can't count towards a script's deterministic work limit. A script could therefore rescan the same
+// deleted rows for hours. To prevent that, the scanner remembers empty ranges that were slow to
+// search, and later scans skip them. Results are not affected.
 //
-// Threads: the one that applies.
+// Threads: only the thread that applies the batch.
 #ifndef SESHAT_STORE_BATCH_SCANS_HPP
 #define SESHAT_STORE_BATCH_SCANS_HPP
 
@@ -105,7 +106,7 @@ class BatchScanner final : private OrderedMap {
     const auto gap = empty_ranges_.upper_bound(key);
     if (gap != empty_ranges_.end() && gap->second <= key) skip_to = gap->first;
   }
-  // Remembers that the key range [begin, end) is empty, if searching it since `search_start_time` was slow.
+  // Remembers that the key range [begin, end) is empty, but only if searching it was slow.
   void cache_empty_range_if_slow(std::string_view begin, std::string_view end,
                                  Clock::time_point search_start_time) const {
     if (Clock::now() - search_start_time < kSlowSearchThreshold || begin >= end) return;
@@ -129,8 +130,7 @@ class BatchScanner final : private OrderedMap {
   // Key ranges that scans of `disk_rows_` can skip, because they have no rows, or only rows that the
   // batch has changed. Maps the exclusive end of each range to its first key.
   mutable std::map<std::string, std::string, std::less<>> empty_ranges_;
-  mutable std::size_t empty_ranges_bytes_ =
-      0;  // size of all ranges added since `empty_ranges_` was last cleared
+  mutable std::size_t empty_ranges_bytes_ = 0;  // added since `empty_ranges_` was last cleared
 };
 
 }  // namespace seshat

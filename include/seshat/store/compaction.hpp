@@ -1,30 +1,31 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/compaction.hpp - removes rows that nobody needs any more: deleted log entries, and
-// the rows of databases that were emptied. store/compactor.hpp decides when states are compacted.
+// the rows of emptied databases. store/compactor.hpp decides when applied data is compacted.
 //
 // Log entries: a log starts after its base, a record that names the last deleted entry
 // (store/log.hpp). Rows before it are ignored and need no tombstones, which would slow down reads
 // and use space themselves. Once the base is durable, the rows are removed:
 //
-//   in memory      a flush skips them. A busy log is cut before its buffer is full, so most
+//   in a memtable  a flush drops them. A busy log is compacted before its memtable is full, so most
 //                  entries are never written to a table
-//   in tables      a compaction skips them, and tables without other rows are deleted at once
+//   in tables      a RocksDB compaction drops them. A table with only such rows is deleted at once
 //                  (DeleteFilesInRange, which ignores level 0)
-//   the rest       (in level 0) is compacted when it exceeds a quarter of a write buffer
+//   in level 0     a compaction is forced when they exceed a quarter of a write buffer
 //
-// Databases: FLUSHDB and FLUSHALL give a database a new number, so that nobody reads its old rows
-// any more (kv/keyspace.hpp). A number is dead if it is below the next new one and no database has
-// it:
+// Databases: row keys contain an internal number for their database. FLUSHDB and FLUSHALL assign a
+// new number, which makes the old rows unreachable (kv/keyspace.hpp). A number is dead if it was
+// assigned once, and no database has it now:
 //
 //   next number 18, databases have 0, 1, 17, 3, ... 15   ──>   2 and 16 are dead
 //
-// Compactions skip dead rows.
+// Compactions drop the rows with dead numbers.
 //
-// Guarantees: A row is removed only after the state in which its number is dead is durable.
-//             Otherwise a crash could bring back an older state that needs the row. A frozen state
-//             (point_in_time_view()) keeps its rows, although RocksDB ignores snapshots here.
-// Threads:    any. RocksDB calls the filters on its own threads. reclaim_log_space() blocks on the disk.
-// Limits:     Of a log, up to that quarter, and old rows in the newest tables, may remain.
+// Guarantees: A row is removed only after the effect of the FLUSHDB or FLUSHALL is durable.
+//             Otherwise a crash could bring back an older state that needs the row. Compaction
+//             filters ignore RocksDB snapshots, so a point_in_time_view() uses pause_cleanup().
+// Threads:    any. RocksDB calls the filters on its own threads. reclaim_log_space() blocks.
+// Limits:     Some deleted log entries may remain on disk: up to a quarter of a write buffer, and
+//             those in the newest tables.
 #ifndef SESHAT_STORE_COMPACTION_HPP
 #define SESHAT_STORE_COMPACTION_HPP
 
@@ -112,7 +113,6 @@ class ObsoleteLogRowsFilter final : public rocksdb::CompactionFilter {
   }
 
  private:
-  // The lowest key to keep. The filter drops all rows below it.
   std::string first_kept_key_;
 };
 
@@ -182,7 +182,7 @@ class DeadDatabaseTracker {
     std::uint32_t next_number = 0;  // the number that the next FLUSHDB will assign
     std::vector<std::uint32_t> live_numbers = {};
     // The initial numbers of emptied Redis databases with an index of 16 or more. These numbers are
-    // listed explicitly because they exceed `next`, unlike all other dead numbers.
+    // listed explicitly because they exceed `next_number`, unlike all other dead numbers.
     std::vector<std::uint32_t> dead_initial_numbers = {};
 
     [[nodiscard]] bool is_dead(std::uint32_t number) const {
@@ -198,7 +198,7 @@ class DeadDatabaseTracker {
     }
   };
 
-  // Records which database ids are in use in `state`, so that compactions can drop the rows of
+  // Records which database numbers are in use in `state`, so that compactions can drop the rows of
   // flushed databases. `state` must be durable. Does nothing while a token from pause_cleanup() exists.
   void update_from_durable_state(const MachineState& state) {
     const std::lock_guard lock(mutex_);
@@ -213,7 +213,7 @@ class DeadDatabaseTracker {
         database_numbers_.dead_initial_numbers.push_back(first);
     });
   }
-  // Returns a handle that delays garbage collection. While the handle exists, compactions keep the
+  // Returns a token that pauses the removal of dead rows. While the token exists, compactions keep the
   // rows of databases that are flushed after this call.
   [[nodiscard]] std::shared_ptr<const void> pause_cleanup() const {
     const std::lock_guard lock(mutex_);

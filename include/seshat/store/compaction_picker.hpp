@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/compaction_picker.hpp - chooses compactions that fit into the free disk space.
 //
-// RocksDB's own choice can't promise that. It merges all of level 0 with the next level at once, and
-// keys are hashed, so that includes the whole level. If its SstFileManager cancels this compaction,
-// it tries the same one again, until level 0 is full and even deletes stop.
+// RocksDB's own picker can't promise that. It merges all of level 0 with the overlapping tables of
+// the next level. Keys are hashed, so that whole level overlaps. If the SstFileManager cancels this
+// compaction for lack of space, RocksDB keeps retrying it. Level 0 fills up, and even deletes stop.
 //
-// This is leveled compaction in steps of limited size:
+// This picker does leveled compaction in steps of limited size:
 //
-//   level 0   [ new ] [ ] [ old ]            the oldest tables join the top level; if that level is
-//   level 4   [  ][  ]                       too large, they become a new one above it
-//   level 5   [ ][ ][ ][ ][ ]                a level with more than an eighth of the next one's size
-//   level 6   [][][][][][][][][][][][][]     merges one table at a time into it
+//   level 0   [ new ] [ ] [ old ]            The oldest tables are merged into the first non-empty
+//   level 4   [  ][  ]                       level, or form a new level if that one is too large.
+//   level 5   [ ][ ][ ][ ][ ]                A level that exceeds 1/8 of the next level's size
+//   level 6   [][][][][][][][][][][][][]     is merged down, one table at a time.
 //
 // A table that overlaps too much of the next level, such as a table of tombstones, is split first.
 //
@@ -34,11 +34,10 @@ namespace seshat {
 // One compaction of limited size: the arguments of one call of DB::CompactFiles.
 struct CompactionStep {
   std::vector<std::string> input_tables = {};
-  std::uint64_t input_bytes = 0;  // total size of `tables`
+  std::uint64_t input_bytes = 0;  // total size of `input_tables`
   int output_level = 0;
   std::vector<std::string> split_keys = {};  // sorted keys at which a new output table begins
 
-  // Adds tables to the input of this compaction step.
   void add_input_tables(std::span<const rocksdb::SstFileMetaData> inputs) {
     for (const rocksdb::SstFileMetaData& table : inputs) {
       input_tables.push_back(table.name);

@@ -1,19 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/compactor.hpp - runs the compactions of all states, one step at a time.
+// seshat/store/compactor.hpp - compacts the applied data of Raft groups, one step at a time.
 //
-//   a level is too large, or lookups waste time in level 0 ──> one step (store/compaction_picker.hpp)
-//   many bytes are dead (store/dead_bytes.hpp)             ─┐
-//   the disk is low, and something was deleted              ├─> a full compaction of that state
-//   scans waste time on tombstones                          │
-//   `seshat compact`                                       ─┘
+//   a level is too large, or level 0 slows down lookups ──> one step (store/compaction_picker.hpp)
+//   many bytes are dead (store/dead_bytes.hpp) ─────────┐
+//   disk space is low, and something was deleted ───────┼─> a full compaction of the group's data
+//   tombstones slow down scans ─────────────────────────┤
+//   `seshat compact` ───────────────────────────────────┘
 //
 // Groups take turns. RocksDB itself compacts only the logs and the system group.
 //
-// Guarantees: No step begins unless it fits into the free space (store/disk_space.hpp). If compactions
-//             fall behind, entries are applied more slowly (apply_delay_for), but logs are written as before.
-// Limits:     A backup or a snapshot keeps the rows that it contains, so their space returns later.
-// Threads:    It has one, with low priority. The owner calls start(), stop() and cancel_and_join(). A test may call
-//             run_once() instead. Any thread may call the other functions.
+// Guarantees: No step begins unless it fits into the free space (store/disk_space.hpp). If
+//             compactions fall behind, applying is throttled (apply_delay_for); log writes are not.
+// Limits:     Rows that a backup or a snapshot still uses are freed only after it has ended.
+// Threads:    one low-priority thread inside. The owner calls start(), stop() and
+//             cancel_and_join(). A test may call run_once() instead. Any thread may call the rest.
 #ifndef SESHAT_STORE_COMPACTOR_HPP
 #define SESHAT_STORE_COMPACTOR_HPP
 
@@ -65,7 +65,7 @@ class StoreCompactor {
       }
     });
   }
-  // Stops starting new compaction steps, and fails all pending compact_all() requests.
+  // Prevents new compaction steps, and fails all pending compact_all() requests.
   void stop() {
     is_stopping_ = true;
     wakeup_.wake();
@@ -80,7 +80,7 @@ class StoreCompactor {
     thread_.join();
   }
 
-  // Compacts all rows that RocksDB has now, and then calls `done`, which must not call this object.
+  // Compacts all rows that RocksDB has now, and then calls `done`. The callback must not call this object.
   void compact_all(DoneCallback done) {
     const std::lock_guard lock(requests_mutex_);
     if (is_stopping_) return done(Error{kStoppingMessage});
@@ -348,8 +348,7 @@ class StoreCompactor {
   std::string last_error_;
   // The number of compact_all() requests, at the front of `compact_all_requests_`, that are being served.
   std::size_t running_request_count_ = 0;
-  std::uint64_t last_seen_sequence_ =
-      0;  // latest RocksDB sequence number that schedule_full_compactions() has seen
+  std::uint64_t last_seen_sequence_ = 0;  // RocksDB's sequence number, to detect writes
   Clock::time_point last_data_change_at_;
   Clock::time_point last_estimate_at_;
   Clock::time_point next_estimate_at_;

@@ -3,13 +3,13 @@
 // node.
 //
 //   DIR/LOCK            empty; locked by the process that uses DIR
-//   DIR/durable-mark    store/wal.hpp
+//   DIR/durable-mark    how far the database was synced (SyncedSequenceFile in store/wal.hpp)
 //   DIR/rocksdb/        the database, which has its own LOCK
 //   DIR/snapshots/      store/snapshot.hpp; created with the first snapshot
 //   DIR/rejected        why this data must not be used any more; usually absent
 //
-// A directory that contains only other files is refused before anything is created: with a mistyped
-// data_dir, a database must not appear among other files.
+// A directory with unrelated files and no Seshat data is refused before anything is created. So a
+// mistyped data_dir can't put a database among someone else's files.
 //
 // Only the owner may enter the directory, because it contains all values and the password hashes.
 //
@@ -114,7 +114,6 @@ class DataDir {
     rocksdb::WriteStringToFile(env_, "this node was removed from its cluster\n", path_ + "/removed")
         .PermitUncheckedError();
   }
-  // Deletes the marker file that create_removed_marker() has created.
   void delete_removed_marker() const {
     env_->DeleteFile(path_ + "/removed").PermitUncheckedError();
   }

@@ -2,13 +2,13 @@
 // seshat/store/database.hpp - opens a node's RocksDB, and checks that it belongs to this node and
 // that no data is missing.
 //
-//   lock the directory ──> read the durable mark ──> check the WAL ──> open ──> identity
-//        ──> current generations; delete orphaned ones ──> remove what earlier starts have left
+//   lock the directory ──> read the SyncedSequenceFile ──> check the WAL ──> open RocksDB
+//     ──> drop orphaned data column families ──> load the identity ──> clean up leftover files
 //
 // If open() returns an Error, the directory is unchanged.
 //
-// Threads: open() and the destructor: one owner. Afterwards only groups are added, and RocksDB
-//          may be used by any thread; synced_sequence_file() by one thread at a time.
+// Threads: one owner calls open() and the destructor. In between, any thread may use RocksDB. Only
+//          one thread at a time may use create_groups() or synced_sequence_file().
 #ifndef SESHAT_STORE_DATABASE_HPP
 #define SESHAT_STORE_DATABASE_HPP
 
@@ -107,7 +107,7 @@ class StoreDatabase {
   [[nodiscard]] const DataDir& data_dir() const { return *data_dir_; }
   [[nodiscard]] bool is_open() const { return db_ != nullptr; }
   [[nodiscard]] rocksdb::DB& db() const { return *db_; }
-  // Returns the durable mark, a file that records how much of RocksDB's WAL was synced.
+  // Returns the file that records how much of RocksDB's WAL was synced.
   [[nodiscard]] SyncedSequenceFile& synced_sequence_file() { return *synced_sequence_file_; }
   [[nodiscard]] DiskSpace& disk_space() const { return *disk_space_; }
   // Returns one of RocksDB's counters.
@@ -360,7 +360,7 @@ class StoreDatabase {
   // A file that records how far RocksDB was synced, so that the next start can detect lost data.
   std::optional<SyncedSequenceFile> synced_sequence_file_;
   std::unique_ptr<DiskSpace> disk_space_;
-  // The keys at which a compaction starts a new output table.
+  // Makes a compaction start a new output table at each of its split keys.
   std::shared_ptr<store_detail::KeyPartitionerFactory> partitioner_factory_ =
       std::make_shared<store_detail::KeyPartitionerFactory>();
   std::atomic<std::uint64_t> compaction_step_count_{0};
@@ -373,12 +373,11 @@ class StoreDatabase {
   std::unique_ptr<rocksdb::DB> db_;
   // Writes hold this mutex shared. Creating or dropping a column family holds it exclusively.
   std::shared_mutex column_families_mutex_;
-  // Handles of the column families in kSharedColumnFamilies, indexed by Family.
+  // Handles of the column families in kSharedColumnFamilies, indexed by ColumnFamilyIndex.
   std::array<rocksdb::ColumnFamilyHandle*, store_detail::kColumnFamilyNames.size()>
       shared_families_{};
   std::array<std::unique_ptr<GroupColumnFamilies>, kMaxGroups> families_by_group_;
-  std::atomic<std::uint64_t> present_groups_mask_{
-      0};  // bit i is set once any thread may use families_by_group_[i]
+  std::atomic<std::uint64_t> present_groups_mask_{0};  // bit i: families_by_group_[i] is ready
   std::atomic<std::size_t> shard_count_{1};
   // The handles of opened column families that nothing has taken ownership of yet.
   std::vector<rocksdb::ColumnFamilyHandle*> unassigned_handles_;
@@ -435,7 +434,7 @@ inline Result<void> StoreDatabase::open_data_dir() {
                             : DataDir::open(*options_.env, options_.data_dir);
   if (!dir) return dir.error();
   data_dir_.emplace(std::move(*dir));
-  // The durable-mark file is created before the database. If only the database exists, the file was
+  // The synced sequence file is created before the database. If only the database exists, the file was
   // lost.
   if (data_dir_->has_database() &&
       options_.env->FileExists(data_dir_->synced_sequence_file_path()).IsNotFound()) {

@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/dead_bytes.hpp - estimates how many bytes of a state's tables are dead.
+// seshat/store/dead_bytes.hpp - estimates how many bytes in a group's table files are dead.
 //
-// A row is dead if it was deleted or overwritten, if it is a tombstone, or if its database was emptied.
-// RocksDB counts tombstones, but one of them may hide ten bytes or ten megabytes. So each table names
-// some of its rows in a property, at equal distances in its file:
+// A row is dead if it was deleted or overwritten, is a tombstone, or belongs to an emptied
+// database. RocksDB counts tombstones, but a tombstone may hide ten bytes or ten megabytes. So each
+// table file samples its rows at evenly spaced offsets, and stores them in a table property:
 //
 //   table      │ a │ b       │c│d│ e               │ f │
-//   samples      ^     ^      ^      ^      ^      ^        a, b, c, e, e, f: key, hash of the value
+//   samples      ^      ^     ^      ^      ^        ^      a, b, c, e, e, f
 //
-// A sample is dead if the database no longer returns that value. The estimate needs no counter, so it
-// is also right after a crash or a snapshot. Its standard error is about 5 % of the tables' size,
-// and more if rows that compress well share their blocks with others.
+// A sample is a key and a hash of its value. It is dead if a lookup no longer returns that value.
+// The estimate needs no counter, so it stays valid after a crash or a snapshot. Its standard error
+// is about 5 % of the tables' size, or more if the rows of one block compress very differently.
 //
 // Threads: any. estimate_dead_bytes() blocks on the disk.
 #ifndef SESHAT_STORE_DEAD_BYTES_HPP

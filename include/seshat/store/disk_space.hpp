@@ -5,8 +5,9 @@
 //                                                        └ a third for compactions; the rest for
 //                                                          writes in flight, deletes and restarts
 //
-// A compaction writes its new tables before it deletes the old ones. What it takes from the reserve
-// counts as free, so that it does not cause refusals. What it borrows counts as used from its start.
+// A compaction needs space, because it writes its new tables before it deletes the old ones. Space
+// that it takes from the reserve still counts as free, so that client writes are not refused. Space
+// that it borrows from the clients' share counts as used as soon as the compaction starts.
 //
 // Threads: any. One compaction runs at a time. measure_free_space() makes a system call.
 #ifndef SESHAT_STORE_DISK_SPACE_HPP

@@ -6,10 +6,10 @@
 //   db.Get(...)  ──> preadv2(RWF_NOWAIT) ──> the block, or Status::Incomplete
 //
 // Such a read takes a few microseconds, which is less than handing it to another thread. RocksDB
-// itself can only be told to read its own block cache, or everything.
+// itself offers only two modes: read from its block cache alone, or wait for the disk.
 //
 // Limits:  needs Linux 4.14 and a file system such as ext4, XFS or Btrfs. Elsewhere, every read in
-//          such a scope is Incomplete. Newer kernels also start to read a block that they lack.
+//          such a scope is Incomplete. On a miss, newer kernels start a background read.
 //          A lookup still waits while another thread opens the table that it needs.
 // Threads: any. A scope affects only the thread that has created it.
 #ifndef SESHAT_STORE_FILE_CACHE_HPP

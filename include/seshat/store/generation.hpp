@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/generation.hpp - which column family contains the current state of a group.
 //
-//   default      generation:1 = data_kv.2                  the pointer; absent: the first one
+//   default      the row generation:1 = data_kv.2 names the current generation of group 1;
+//                without that row, the first generation is current
 //   data_kv      the first generation, already dropped
 //   data_kv.2    current
 //   data_kv.3    being filled from a snapshot, or left by a crash and dropped at the next start
 //
-// A snapshot is loaded into a new generation, and a single write moves the pointer. After a crash,
-// either the old or the new state is complete and current.
+// A snapshot is loaded into a new generation, and a single write to that row makes it current.
+// After a crash, either the old or the new state is complete and current.
 //
-// Threads: any thread may read a DataGeneration or a CurrentGenerationView, even while another one
-//          switches. A generation's data exists as long as someone holds it, even if it was
-//          dropped.
+// Threads: any thread may read a DataGeneration or a CurrentGenerationView, even during
+//          switch_to(). A dropped generation stays readable while a shared_ptr to it exists.
 #ifndef SESHAT_STORE_GENERATION_HPP
 #define SESHAT_STORE_GENERATION_HPP
 
@@ -68,7 +68,6 @@ class DataGeneration {
   // and the row cache.
   [[nodiscard]] const BufferedMap& memory_view() const { return memory_view_; }
   [[nodiscard]] const BufferedMap& file_cache_view() const { return file_cache_view_; }
-  // Returns a view of the rows whose lookups may wait for the disk.
   [[nodiscard]] const BufferedMap& disk_view() const { return disk_view_; }
 
  private:
@@ -117,7 +116,7 @@ class CurrentGenerationView final : public OrderedMap {
 // Returns a point-in-time view of the data in `generation`, without the changes that are not in
 // RocksDB yet; see Store::freeze(). RocksDB keeps overwritten rows while the view exists.
 // Destroying the view may delete files, so do that on a thread that may block. `hold` is a token
-// from DeadDatabaseTracker::cleanup_pause_token(); it keeps the rows of Redis databases that are emptied later.
+// from DeadDatabaseTracker::pause_cleanup(); it keeps the rows of Redis databases that are emptied later.
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> point_in_time_view(
     rocksdb::DB& db, std::shared_ptr<const DataGeneration> generation,
     std::shared_ptr<const void> hold) {

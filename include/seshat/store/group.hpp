@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/group.hpp - the log, the state and the progress of one group.
 //
-// Threads: log: see store/log.hpp; the storage thread writes. data: any thread reads, the storage
-//          thread switches. `applied` is set by the thread that applies, `written` by the writer
-//          and the storage thread, `durable_applied_index` by the thread that syncs; any thread reads
-//          them. is_log_reclaim_queued, applier.post(): any.
-//          Everything else: the owner, before threads start.
+// Threads: any thread may read the following members, but only these threads change them:
+//            log, data               the storage thread (see also store/log.hpp)
+//            applied_index           the thread that applies entries or installs a snapshot
+//            written_index           the writer thread and the storage thread
+//            durable_applied_index   the thread that syncs
+//          Any thread may use is_log_reclaim_queued and apply_thread.post(). Unless a comment says
+//          otherwise, only the owner uses the rest, before the threads start.
 #ifndef SESHAT_STORE_GROUP_HPP
 #define SESHAT_STORE_GROUP_HPP
 
@@ -57,7 +59,7 @@ class StoreGroup {
     machine = &state_machine;
     machine->on_batch_visible();
     applied_index = written_index = durable_applied_index =
-        state->applied_index.value;  // already durable, because it was read from disk
+        state->applied_index.value;  // read from disk, so durable
     return restore_log(*state, tail_size_bytes);
   }
   // Reads the Raft log, term and vote from disk, and checks that they are consistent with `state`.
@@ -124,8 +126,7 @@ class StoreGroup {
   std::uint64_t changed_bytes = 0;  // bytes that the last apply_from_disk() changed
 
   std::atomic<std::uint64_t> applied_index{0};  // index of the last applied entry
-  std::atomic<std::uint64_t> written_index{
-      0};  // index of the last entry whose changes are in RocksDB
+  std::atomic<std::uint64_t> written_index{0};  // last entry whose changes are in RocksDB
   // The index of the last entry whose changes are in RocksDB and synced to disk.
   std::atomic<std::uint64_t> durable_applied_index{0};
   std::atomic<bool> is_log_reclaim_queued{false};  // a call of reclaim_log_space() is queued
@@ -141,7 +142,7 @@ class StoreGroup {
   std::atomic<bool> is_write_requested{false};
   // Whether StoreWriter is writing a batch of this group's changes to RocksDB.
   bool is_writing_batch = false;
-  bool is_sweeping_pages = false;  // whether `sweeper` is removing pages of deleted collections
+  bool is_sweeping_pages = false;  // whether `page_sweeper` is running
   // Removes the pages of deleted collections. Only StoreWriter's thread uses it.
   PageSweeper page_sweeper;
 
@@ -180,8 +181,7 @@ class StoreGroup {
   // Makes the changes in `batch` visible to readers, and records `last` as the applied index.
   void commit_batch(StoreBatch& batch, Index last) {
     batch.commit(last);
-    // Set `applied` first. A scan waits until RocksDB has the changes up to `applied`, and must see
-    // every row that the state machine reports after on_batch_visible().
+    // Set `applied_index` first. After on_batch_visible(), a scan must see the batch's rows, and it waits only until RocksDB has the changes up to `applied_index`.
     applied_index = last.value;
     machine->on_batch_visible();
   }

@@ -2,7 +2,8 @@
 // seshat/store/housekeeping.hpp - tidies up a store once a second: it notes emptied databases, and
 // frees memory and disk space after the last write.
 //
-// Threads: reclaim_space_if_idle(): one; otherwise any. The work itself runs where `post` puts it.
+// Threads: only one thread may call reclaim_space_if_idle(), which passes its slow work to `post`.
+//          Any thread may call the other functions.
 #ifndef SESHAT_STORE_HOUSEKEEPING_HPP
 #define SESHAT_STORE_HOUSEKEEPING_HPP
 
@@ -27,7 +28,7 @@
 
 namespace seshat {
 
-// The store's periodic cleanup: records flushed databases, and frees memory and disk space when
+// The store's periodic cleanup: records emptied databases, and frees memory and disk space when
 // idle.
 class StoreHousekeeping {
  public:
@@ -82,8 +83,7 @@ class StoreHousekeeping {
   const StoreGroups& groups_;
   const PostWork post_background_work_;
   std::uint64_t last_log_batch_count_ = 0;
-  int idle_call_count_ =
-      0;  // consecutive calls of reclaim_space_if_idle() that saw no new log write
+  int idle_call_count_ = 0;  // consecutive idle calls of reclaim_space_if_idle()
 };
 
 }  // namespace seshat

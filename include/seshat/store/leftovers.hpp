@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/leftovers.hpp - keeps restarts from adding files for ever.
+// seshat/store/leftovers.hpp - cleans up the files that would pile up with each restart.
 //
 // At each start, RocksDB begins a new write-ahead log, and writes what the old one contains to one
 // table for each column family. It leaves two kinds of files behind:
 //
 //   small tables   The keys of a Raft log only grow, so its tables never overlap. RocksDB moves
 //                  such tables to the last level without merging them.
-//   empty logs     RocksDB deletes old logs after a flush. A node that has written nothing has
+//   empty WALs     RocksDB deletes old WALs after a flush. A node that has written nothing has
 //                  nothing to flush.
 //
 // Threads: the one that opens the database. Both functions block on the disk.

@@ -1,21 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/log.hpp - the Raft log and hard state of one group in RocksDB.
 //
-//   family of the log     log:00000000000000000042   VersionedLogEntry, several to a row (below)
-//   family of the state   state                      RaftHardState
-//                         base                       the last deleted entry, without its
-//                                                    data (VersionedLogEntry); may be absent
+//   column family   key                        value
+//   log             log:00000000000000000042   one or more entries (VersionedLogEntry; see below)
+//   Raft state      state                      RaftHardState
+//   Raft state      base                       the last compacted entry, without its data
+//                                              (VersionedLogEntry); may be absent
 //
-// Many shards share one family of the state. Their keys end with the group: state:2, base:2.
+// Shards share the column family for Raft state, so its keys may end with a group id: state:2.
 //
 //   │ deleted │ base │ first_index() ... last_index() │
 //
-// Entries up to the base are ignored even if they still exist. So cutting the log writes one small
-// record, and store/compaction.hpp frees the space later. The base also records its term, which
-// is the last term of the log if the log is empty after a snapshot.
+// Entries up to the base are ignored even if they still exist. So compacting the log writes one
+// small record, and store/compaction.hpp frees the space later. The base includes its term, because
+// Raft needs a last term even if the log is empty after a snapshot.
 //
-// Threads: one thread writes: add(), cut(), reset_to_snapshot(). Any thread may read, and applied entries
-//          even during a write, because they never change.
+// Threads: one thread writes, with append(), compact_through() and reset_to_snapshot(). Any thread
+//          may read. Applied entries never change, so they can be read even during a write.
 #ifndef SESHAT_STORE_LOG_HPP
 #define SESHAT_STORE_LOG_HPP
 
@@ -122,7 +123,7 @@ class LogReader {
   Index next_index_;
   std::vector<raft::Entry> row_entries_;
   std::size_t position_in_row_ = 0;  // position of the next entry in `row_entries_`
-  // Whether drop_overwritten_entries() has already dropped the overwritten entries from `row_entries_`.
+  // Whether drop_overwritten_entries() has run for the current row.
   bool has_dropped_overwritten_ = true;
 };
 
@@ -226,8 +227,10 @@ namespace seshat {
 // Estimates the size of a Raft log, and how far to compact it, without disk access. It divides the
 // log into segments of about 256 KB, and takes 16 bytes of memory for each.
 //
-//   base │ segment │ segment │ ... │    Each segment records the total size up to its last entry.
-//        └ start_offset_        end ┘    Entries within a segment count as equally large.
+//   │ segment │ segment │ ... │
+//   ^ start_offset_           ^ end_offset()
+//
+// Each segment records the offset at which it ends. Its entries count as equally large.
 class LogSizeEstimator {
  public:
   LogSizeEstimator() = default;
@@ -324,7 +327,7 @@ class StoreLog {
     std::vector<raft::Entry> entries;
   };
 
-  // The last entry that log compaction has deleted; all zero if there is none.
+  // Identifies a log entry. All zero means no entry.
   struct IndexAndTerm {
     Index index;
     Term term;
@@ -372,7 +375,7 @@ class StoreLog {
   [[nodiscard]] Result<bool> compact_through(Index to, rocksdb::WriteBatch& batch);
   // Empties the log by adding writes to `batch`. The log's next entry will follow `base`.
   [[nodiscard]] rocksdb::Status reset_to_snapshot(IndexAndTerm base, rocksdb::WriteBatch& batch);
-  // Allows reclaim_disk_space() to remove the entries below `first` from disk. Call it once cut() is durable.
+  // Allows reclaim_disk_space() to remove the entries below `first` from disk. Call it once compact_through() is durable.
   void on_compaction_durable(Index first) { durable_compacted_index_ = first.value - 1; }
   // Allows the log rows before index `first` to be removed from disk. Call it once the writes of
   // reset_to_snapshot() are durable.
@@ -402,8 +405,7 @@ class StoreLog {
   }
 
  private:
-  static constexpr std::size_t kSizeEstimateRangeCount =
-      64;  // number of key ranges that estimate_initial_size() measures
+  static constexpr std::size_t kSizeEstimateRangeCount = 64;  // see estimate_initial_size()
 
   // Returns the index and term of the last entry that log compaction has deleted.
   [[nodiscard]] IndexAndTerm last_compacted() const {
@@ -476,7 +478,7 @@ class StoreLog {
   std::shared_ptr<LogLowWatermark> low_watermark_;
   // The index of the last entry that a durable log compaction has removed.
   std::atomic<std::uint64_t> durable_compacted_index_{0};
-  // The first entry of each term that add() has seen. Only the writing thread uses it.
+  // The first entry of each term that append() has seen. Only the writing thread uses it.
   std::deque<IndexAndTerm> term_starts_;
   mutable std::mutex mutex_;  // guards the members below; only the writing thread changes them
   IndexAndTerm last_compacted_;
@@ -500,8 +502,7 @@ inline Result<void> StoreLog::load() {
       return first.error();
   }
   estimate_initial_size();
-  advance_watermark_to_row(last_compacted_.index +
-                           1);  // safe: base_ was read from disk, so it is durable
+  advance_watermark_to_row(last_compacted_.index + 1);  // read from disk, so durable
   return {};
 }
 

@@ -146,7 +146,6 @@ class ColumnFamilyMap final : public OrderedMap {
   [[nodiscard]] static rocksdb::Slice to_slice(std::string_view text) {
     return {text.data(), text.size()};
   }
-  // Converts a RocksDB status to the result of a lookup.
   [[nodiscard]] static Lookup to_lookup_result(const rocksdb::Status& status) {
     if (status.ok()) return Lookup::kFound;
     if (status.IsNotFound()) return Lookup::kAbsent;
@@ -190,7 +189,7 @@ class BufferedMap final : public OrderedMap {
     return rocksdb_map_.is_nonblocking() ? get_all_in_memory(keys, visit)
                                          : get_all_from_disk(keys, visit);
   }
-  // Visits the rows in [from, to) in RocksDB, ignoring buffered changes; see Store::scan_disk().
+  // Visits the rows in [from, to) in RocksDB, ignoring buffered changes; see DiskReadKind::kScan.
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
     return rocksdb_map_.scan_with_skips(from, to, visit);

@@ -1,16 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/options.hpp - the options of a store, and how it configures RocksDB.
 //
-// Each node has one database with seven column families. Installing a snapshot renames system_data
-// and data_kv, see store/generation.hpp.
+// Each node has one database with at least seven column families. The family `default` holds the
+// node's identity, and the name of each group's current data family. The others are:
 //
-//   default             identity of the node, and the current generations
-//   system_raft_log     log of the system group           data_raft_log     ... of the data group
-//   system_raft_state   its term and vote                 data_raft_state
-//   system_data         data of its state machine         data_kv
+//                   system group        first shard       each further group, such as group 2
+//   log             system_raft_log     data_raft_log     group_2_log
+//   term and vote   system_raft_state   data_raft_state   (also in data_raft_state)
+//   applied data    system_data         data_kv           group_2_rows
 //
-// With many shards, each of them has two more: group_2_log and group_2_rows for group 2. Their
-// terms and votes are in data_raft_state.
+// Installing a snapshot replaces a data family with a numbered one; see store/generation.hpp.
 //
 // Threads: none inside.
 #ifndef SESHAT_STORE_OPTIONS_HPP
@@ -168,7 +167,7 @@ inline constexpr std::int64_t kFileDeletionBytesPerSecond = 100 << 20;
 [[nodiscard]] inline std::shared_ptr<rocksdb::SstFileManager> make_throttled_file_manager(
     rocksdb::Env& env) {
   constexpr std::uint64_t kDeleteChunkBytes = 1 << 20;
-  // Allowed ratio of bytes awaiting deletion to database size.
+  // RocksDB stops throttling when the files awaiting deletion exceed this multiple of the database's size.
   constexpr double kUnlimitedTrashRatio = 1e9;
   return std::shared_ptr<rocksdb::SstFileManager>(rocksdb::NewSstFileManager(
       &env, std::make_shared<NullLogger>(), "", kFileDeletionBytesPerSecond, true, nullptr,
@@ -208,7 +207,7 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
                           options.node_id.value % 3 * (options.write_buffer_size_bytes / 16);
   db.max_background_jobs = 3;  // a flush, a compaction, and one more if compactions fall behind
   // With unordered_write, StoreWriter's batches do not block log writes, unless a memtable or the
-  // WAL is full. In return, a RocksDB snapshot may contain part of a batch that is being written.
+  // WAL is full. The cost is that a RocksDB snapshot may contain part of a batch that is being written.
   // Checkpoints are not affected, because they flush and wait for running batches.
   db.unordered_write = true;
   db.max_manifest_file_size = 16 << 20;  // each flush grows the manifest; the default is 1 GB

@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/page_sweeper.hpp - removes the pages of deleted collections from the disk.
 //
-// A log entry that deletes a large collection only writes a garbage row that names it
-// (collections/page_rows.hpp). The writer passes that row on when it is in RocksDB. By then, RocksDB also
-// has the index of the entry. So entries that are applied again after a crash do not need the pages.
+// Deleting a large collection only writes a deletion marker: a garbage row that names the
+// collection (collections/page_rows.hpp). The pages are removed after StoreWriter has written the
+// marker to RocksDB. The same write records the applied index, so no entry that needs the pages
+// will be replayed after a crash.
 //
-// The sweep never steps over its own tombstones: it continues where it has stopped, and searches for
-// garbage rows only after a start or a snapshot, or if it had too many to remember.
+// The sweeper remembers its position, so it does not scan over its own tombstones. It searches
+// RocksDB for markers only after a restart or a snapshot, or if there were too many to remember.
 //
 // Threads: one. sweep_one_batch() blocks on the disk.
 #ifndef SESHAT_STORE_PAGE_SWEEPER_HPP
@@ -36,7 +37,7 @@ inline constexpr std::size_t kMaxRowsPerSweep = 2000;
 // Removes the pages of deleted collections from RocksDB, a batch at a time.
 class PageSweeper {
  public:
-  // Remembers the garbage rows (markers of deleted collections) among `rows`. The caller must write
+  // Remembers the markers of deleted collections among `rows`. The caller must write
   // `rows` to `generation` before the next sweep_one_batch().
   void track_deletion_markers(const DataGeneration& generation, const RowTable& rows) {
     const std::uint32_t family = generation.column_family().GetID();
@@ -83,7 +84,7 @@ class PageSweeper {
   // and searches the store for them instead.
   static constexpr std::size_t kMaxDeletionMarkers = 20'000;
 
-  // Continues the scan for rows that mark collection pages as garbage, and adds these rows to
+  // Continues the search for deletion markers, and adds them to
   // `sweep_position_by_marker_`. Returns false on a read error.
   [[nodiscard]] bool find_deletion_markers(const ColumnFamilyMap& map) {
     if (search_resume_key_.empty()) return true;
@@ -114,7 +115,7 @@ class PageSweeper {
 
   // The id of the column family that `sweep_position_by_marker_` belongs to.
   std::optional<std::uint32_t> family_id_;
-  // Maps each garbage row (the marker of a deleted collection) to the last page removed so far.
+  // Maps each deletion marker to the last page removed so far.
   std::map<std::string, std::string> sweep_position_by_marker_;
   // The key at which find_deletion_markers() continues its scan; empty if it has found all rows.
   std::string search_resume_key_;

@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/queue.hpp - the work queue of the storage thread.
 //
-//   loop, pool ── add() ──> [ log writes, log cuts, snapshots ] ── wait_and_take_batch() ──> the storage thread
+//   add() ──> [ log writes, log compactions, snapshots ] ──> wait_and_take_batch()
 //
-// Everything that is added while the storage thread writes and syncs becomes its next round, so one
+// Work that is added while the storage thread writes and syncs forms the next WorkBatch, so one
 // fsync carries many writes (group commit).
 //
 // Order:   log writes are taken in the order in which they were added.
-// Threads: add, wake_storage_thread, stop: any. take, is_idle: the storage thread.
+// Threads: the storage thread calls wait_and_take_batch() and is_idle(). Any thread may call add(),
+//          wake_storage_thread() and stop().
 #ifndef SESHAT_STORE_QUEUE_HPP
 #define SESHAT_STORE_QUEUE_HPP
 
@@ -112,7 +113,7 @@ class StoreQueue {
   void drop_pending_snapshots() { snapshot_installs_.clear(); }
 
   // Waits for work and moves it into `round`. It returns by `due` at the latest, possibly with an
-  // empty round. Returns false if the queue is stopped and empty.
+  // empty batch. Returns false if the queue is stopped and empty.
   [[nodiscard]] bool wait_and_take_batch(WorkBatch& round, Clock::time_point due) {
     round = {};
     std::unique_lock lock(mutex_);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/recovery.hpp - the bodies of store/stopped_node.hpp.
+// seshat/store/recovery.hpp - implements the functions of store/stopped_node.hpp.
 //
 // It reads all groups, and writes a RecoveryPlan (cluster/survivor.hpp) in one synced batch.
 //

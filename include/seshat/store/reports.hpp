@@ -75,7 +75,6 @@ class StoreCounters {
     const std::lock_guard lock(mutex_);
     change(stats_);
   }
-  // Increments one counter of the store's statistics.
   void increment(std::uint64_t StoreStats::* counter) {
     update([=](StoreStats& stats) { ++(stats.*counter); });
   }

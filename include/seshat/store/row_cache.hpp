@@ -1,15 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/row_cache.hpp - a cache of rows that were recently read from or written to RocksDB.
 //
-//   shard   [ young ]  recently added or used rows; when it is full, it becomes ...
-//           [ old   ]  ... the old table, and the previous old table is dropped
+// The cache is split into shards. Each shard has two tables:
+//
+//   new or used rows ──> [ young ] ── when full ──> [ old ] ── when replaced ──> dropped
 //
 // RocksDB's get() takes several microseconds even if the block is in memory; this cache takes one
 // hash lookup. Readers and the writer of RocksDB add rows. A row that was read before a concurrent
 // write is not added, because it may be out of date:
 //
-//   write_version() ── read from RocksDB ── put_unless_stale(version)
-//   on_rows_written(): new version, then new rows
+//   reader:  write_version() ──> read from RocksDB ──> put_unless_stale(version)
+//   writer:  on_rows_written() increments the version, and then updates the cached rows
 //
 // Threads: any.
 // Memory:  about limit_bytes. Rows larger than an eighth of a shard's share are not cached.
@@ -82,12 +83,11 @@ class CompactRowTable {
 
  private:
   using Row = std::unique_ptr<char[]>;
-  // The header of a cached row: the sizes of its key and value, in bytes.
   struct RowHeader {
     std::uint32_t key_size;
     std::uint32_t value_size;
   };
-  // The memory overhead of each row: its Sizes header, two hash table slots, and malloc's header.
+  // The memory overhead of each row: its RowHeader, two hash table slots, and malloc's header.
   static constexpr std::size_t kRowOverheadBytes = 44;
 
   [[nodiscard]] static std::size_t allocated_bytes(std::string_view key, std::string_view value) {
@@ -294,8 +294,7 @@ class RowCache {
   const std::string uncached_prefixes_;
   std::mutex resize_mutex_;
   std::atomic<std::size_t> shard_limit_bytes_;  // memory limit of one cache shard
-  // A counter of writes. It reveals that a row read from RocksDB may be stale and must not be
-  // cached.
+  // A counter of writes. If it changes during a read from RocksDB, the row may be stale and is not cached.
   std::atomic<std::uint64_t> write_version_{0};
   std::atomic<bool> is_full_{false};  // set once rows were evicted to make room
   std::array<Shard, kShardCount> shards_;

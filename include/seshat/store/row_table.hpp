@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/row_table.hpp - a hash table of rows (key and value) that reuses its memory.
 //
-//   slots  [ . | tag 3 | . | tag 1 | tag 2 | . ]      open addressing, at most half full
-//                │              │
-//   rows   [ 1 | 2 | 3 ]  each row is one string: the key, then the value
+//   slots  [ . | 3 | . | 1 | 2 | . ]   a row number and part of its hash; at most half are used
+//   rows   [ 1 | 2 | 3 ]               each row is one string: the key, then the value
 //
 // clear() keeps the memory of small rows, so a table that is filled repeatedly allocates nothing.
 //
@@ -91,9 +90,7 @@ class RowTable {
     if (!row->is_tombstone()) value.assign(row->value());
     return !row->is_tombstone();
   }
-  // Returns how much memory to allocate for a row. Large sizes are rounded up, so that there are
-  // few distinct sizes: above 1 KB, glibc's malloc searches its free blocks one size at a time, and
-  // the rows of collections would otherwise have a thousand different sizes.
+  // Returns how much memory to allocate for a row. Above 1 KB, glibc's malloc searches its free blocks one size at a time. That is slow for the rows of collections, which come in a thousand different sizes. So large sizes are rounded up.
   [[nodiscard]] static constexpr std::size_t rounded_allocation_size(std::size_t size_bytes) {
     return size_bytes < 1000 ? size_bytes : size_bytes | 255;
   }

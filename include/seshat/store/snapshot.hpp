@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/snapshot.hpp - builds, stores, reads and receives the snapshots of a node.
 //
-//   snapshots/building-3/                      being built; removed at the start after a crash
+//   snapshots/building-3/                      being built; after a crash, deleted at startup
 //   snapshots/1-00000000000000012345/          group 1, up to its entry 12345; ends with -2 while
 //                                              an older one of that name is still being read
 //       checkpoint/                            a RocksDB checkpoint: hard links, so it is quick
@@ -12,13 +12,13 @@
 //   snapshots/incoming-7/                      an IncomingSnapshot
 //
 // A checkpoint contains the whole database, but only the group's state is read from it. Part of the
-// state may be in the checkpoint's write-ahead log, which is synced for that. A snapshot gets its
-// final name after everything in it was synced. A newer snapshot replaces the older ones of its
-// group; their files are deleted when nobody reads them any more.
+// state may exist only in the checkpoint's write-ahead log, so that log is synced too. A snapshot
+// gets its final name after everything in it was synced. A newer snapshot replaces the older ones
+// of its group; their files are deleted when nobody reads them any more.
 //
-// Threads: newest_metadata(): any, and it never blocks. Everything else, including destroying a reader, may
-//          block on the disk. Several threads may make calls, but only one may build.
-// Limits:  a checkpoint also prevents tables of the logs from being deleted.
+// Threads: any, but only one thread may call build(). newest_metadata() never blocks. Other calls,
+//          including destroying a reader, may block on the disk.
+// Limits:  a checkpoint also links the table files of the Raft logs, so their space is not freed.
 #ifndef SESHAT_STORE_SNAPSHOT_HPP
 #define SESHAT_STORE_SNAPSHOT_HPP
 
@@ -154,7 +154,6 @@ struct SnapshotOnDisk {
     if (env.RenameFile(path, out).ok()) remove_tree(env, out).PermitUncheckedError();
   }
 
-  // Returns the path of the snapshot's RocksDB checkpoint.
   [[nodiscard]] std::string checkpoint_path() const { return path + "/checkpoint"; }
 
   rocksdb::Env& env;
@@ -290,8 +289,7 @@ class SnapshotDirectory {
   [[nodiscard]] Result<void> finalize_snapshot(const std::string& directory,
                                                const SnapshotPtr& stored);
   void register_snapshot(const SnapshotPtr& stored) {
-    std::vector<SnapshotPtr>
-        old;  // destroyed after unlocking, because deleting files blocks on the disk
+    std::vector<SnapshotPtr> old;  // destroyed after unlocking: deleting files blocks
     const std::lock_guard lock(mutex_);
     const GroupId group = stored->metadata.group;
     SnapshotPtr& same = snapshots_[{group, stored->metadata.snapshot.last_included_index}];
@@ -413,8 +411,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   std::vector<std::string> table_paths_;
   store_detail::RowChecksum row_checksum_;
   std::string last_key_;
-  std::string
-      encoded_machine_state_;  // the encoded MachineState, which has the snapshot's log position
+  std::string encoded_machine_state_;  // contains the snapshot's log position
   bool is_finished_ = false;
 };
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/stats.hpp - what a storage counts and measures.
+// seshat/store/stats.hpp - the counters and measurements of a Storage.
 //
 // Threads: plain data.
 #ifndef SESHAT_STORE_STATS_HPP
@@ -35,9 +35,9 @@ struct StoreMeasurements {
 
 // All statistics of a store: the periodic measurements, plus counters and timings.
 struct StoreStats : StoreMeasurements {
-  std::uint64_t unsynced_age_ms = 0;     // age of the oldest write that is not durable
-  std::uint64_t log_write_batches = 0;   // number of RocksDB batches with Raft log writes
-  std::uint64_t wal_syncs = 0;           // number of syncs of RocksDB's WAL
+  std::uint64_t unsynced_age_ms = 0;    // age of the oldest write that is not durable
+  std::uint64_t log_write_batches = 0;  // number of RocksDB batches with Raft log writes
+  std::uint64_t wal_syncs = 0;
   std::uint64_t written_rows = 0;        // number of changed rows written to RocksDB
   std::uint64_t apply_delay_us = 0;      // total time that applying entries waited for compactions
   std::uint64_t log_compactions = 0;     // number of Raft log compactions

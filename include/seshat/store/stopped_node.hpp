@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/stopped_node.hpp - what the data directory of a node contains while the node does
-// not run, and how to make a new cluster of it.
+// seshat/store/stopped_node.hpp - inspects the data directory of a stopped node, and turns it into
+// a new cluster.
 //
 //   examine_stopped_node(dir) ──> StoppedNodeSummary; changes nothing
-//   recover_stopped_node(dir) ──> one atomic write: a new cluster id, and this node as the only member
+//   recover_stopped_node(dir) ──> one atomic write: a new cluster id, and this node as sole member
 //
-// Recovery is for a cluster that has lost a majority of its nodes for good. Everything that the
-// node had stays, including log entries that were not known to be committed: they may have been
-// acknowledged. Other nodes of the old cluster are refused, because they have the old cluster id.
+// Recovery is for a cluster that has permanently lost a majority of its nodes. The node keeps even
+// log entries that it does not know to be committed, because clients may have seen them succeed.
+// The other nodes of the old cluster are refused, because they have the old cluster id.
 //
 // Threads: any; both functions block on the disk, and lock the directory while they run.
 // Needs:   not RocksDB. The bodies are in store/recovery.hpp, which needs RocksDB, and in
@@ -65,7 +65,7 @@ struct StoppedNodeSummary {
   // The data that a recovery would lose. Only a dry run (RecoveryMode::kDryRun) fills `losses` and
   // `lagging_shards`.
   RecoveryLosses losses = {};
-  // The shards in `shards_without_quorum` whose local log lacks the end of a key move between shards.
+  // The subset of `shards_without_quorum` where this node's log is behind: keys were moved between shards, and the log lacks the end of that move.
   std::vector<GroupId> lagging_shards = {};
 
   // Returns whether the node has ever received an entry of a data shard from a leader.
@@ -81,7 +81,7 @@ template <class = void>
 [[nodiscard]] Result<StoppedNodeSummary> examine_stopped_node(const std::string& data_dir);
 
 enum class RecoveryMode : std::uint8_t {
-  kDryRun,      // a dry run: changes nothing, and reports what a recovery would lose
+  kDryRun,      // changes nothing, and reports what a recovery would lose
   kNewCluster,  // makes this node the only member of a new cluster, even if data is lost
   // Keeps the node in its cluster, and only records the shards that it may take over
   // (NodeIdentity::recovers). The running cluster then recovers them (cluster/placement.hpp).

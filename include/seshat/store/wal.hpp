@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/wal.hpp - checks that RocksDB's write-ahead log is complete up to the durable mark,
+// seshat/store/wal.hpp - checks that RocksDB's write-ahead log (WAL) has lost no synced data,
 // and makes its syncs fast.
 //
 // RocksDB gives each change a sequence number, and records follow each other without a gap:
@@ -9,10 +9,10 @@
 //
 // RocksDB's point-in-time recovery stops at a damaged record and discards everything after it. That
 // is right for data that was never synced, but silently loses data that was. It also skips a block
-// of zeros without noticing missing records. So this reads the log first, without changing
-// anything, and returns how far it is complete. The caller compares that with the durable mark and
-// refuses to open a database that has lost synced data. The files stay unchanged, for another try
-// or for data recovery.
+// of zeros without noticing missing records. So check_wal_for_gaps() first reads the WAL without
+// changing it, and returns the sequence number up to which it is complete. If SyncedSequenceFile
+// has a higher number, synced data was lost, and the caller refuses to open the database. The files
+// stay unchanged, for another try or for data recovery.
 //
 // Cost:    reads the log once more at the start (at most max_total_wal_size).
 // Limit:   damaged tables are detected later by RocksDB's checksums, when they are read.
@@ -146,12 +146,12 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
   return finding;
 }
 
-// ---- Room for the next records ------------------------------------------------------------------
+// ---- Zero-filling the WAL -----------------------------------------------------------------------
 
 // Extends the write-ahead log in advance, so that a sync only writes data.
 //
-//   │ records ..................... │ zeros: the room │        space reserved by RocksDB
-//                                   ^ next record               ^ end of file
+//   │ records ..................... │ zeros ........... │ space preallocated by RocksDB
+//                                   ^ next record       ^ end of file
 //
 // If a file grows with each write, each fdatasync must also commit the new size to the file
 // system's journal. The journal is shared, so that commit waits for others, and for the data of
@@ -159,9 +159,8 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
 // it as written is a journal change too. So this writes kZeroFillBytes of zeros ahead, and records
 // overwrite them.
 //
-// Format:  RocksDB's records are unchanged and in the same places. Recovery skips zeros up to the
-//          next block of 32 KB, and so to the end; WalGapDetector detects missing records in
-//          between.
+// Format:  RocksDB's records are unchanged and in the same places. Its recovery skips the zeros,
+//          one 32 KB block at a time. If zeros have replaced records, WalGapDetector notices.
 // Cost:    everything is written twice. So no zeros are written for a large append, or while the
 //          mean size of recent appends is above kBulkAppendThresholdBytes.
 // Threads: as for RocksDB's files: one thread appends, one syncs.
@@ -246,9 +245,8 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     return written;
   }
 
-  const std::unique_ptr<rocksdb::FSRandomRWFile>
-      zero_fill_file_;                // second handle, for writing zeros
-  std::uint64_t appended_bytes_ = 0;  // bytes appended by RocksDB
+  const std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_file_;  // a second handle
+  std::uint64_t appended_bytes_ = 0;                               // bytes appended by RocksDB
   std::uint64_t zero_fill_end_offset_ = 0;
   std::size_t mean_append_bytes_ = 0;  // moving average of the size of appends
   bool is_disk_full_ = false;          // the disk was full, so no more zeros are written
@@ -282,20 +280,21 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
       std::make_shared<wal_detail::WalZeroFillFileSystem>(env.GetFileSystem()));
 }
 
-// ---- The durable mark: up to where the log is known to be on disk -------------------------------
+// ---- The synced sequence file (DIR/durable-mark) ------------------------------------------------
 
 // A small file that records the last RocksDB sequence number known to be synced (the mark). It is
 // updated soon after each sync of the WAL. If the WAL ends with damage, the mark tells two causes
 // apart: a power failure interrupted unsynced writes, or synced data was damaged later.
 //
-//   complete up to >= mark    what follows counts as never synced
-//   complete up to <  mark    synced data is missing: refuse to start
+//   the WAL is intact up to the mark    the damaged part counts as never synced
+//   the WAL breaks off before the mark  synced data is missing: refuse to start
 //
-// The file has two slots, 4,096 bytes apart, so that an interrupted write can't damage both:
+// The file has two slots, 4,096 bytes apart, so that an interrupted write can't damage both.
+// Numbers are little-endian. Each slot contains:
 //
 //   offset  size
 //        0     8   "SESHMARK"
-//        8     4   version: 1; with many shards, 2  all numbers are little-endian
+//        8     4   version: 1; with many shards, 2
 //       12     8   sequence: the mark
 //       20     8   FNV-1a, 64 bits, of the 20 bytes before
 //
@@ -311,7 +310,7 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
 // Threads:  one owner. All functions except sequence() may block on the disk.
 class SyncedSequenceFile {
  public:
-  // Opens the durable-mark file at `path`, or durably creates it with sequence number 0.
+  // Opens the file at `path`, or durably creates it with sequence number 0.
   [[nodiscard]] static Result<SyncedSequenceFile> open(rocksdb::Env& env, const std::string& path) {
     rocksdb::Status status = env.FileExists(path);
     if (status.IsNotFound()) status = create_file(env, path);
@@ -365,7 +364,7 @@ class SyncedSequenceFile {
   SyncedSequenceFile(std::string path, std::unique_ptr<rocksdb::RandomRWFile> file)
       : path_(std::move(path)), file_(std::move(file)) {}
 
-  // Writes `sequence` to the next of the file's two records, without syncing.
+  // Writes `sequence` to the next slot, without syncing.
   [[nodiscard]] Result<void> write_slot(std::uint64_t sequence) {
     const rocksdb::Status status =
         file_->Write(next_slot_ * kSlotDistanceBytes, encode_slot(sequence, format_version_));
@@ -374,7 +373,7 @@ class SyncedSequenceFile {
     needs_sync_ = true;
     return {};
   }
-  // Encodes one record of the file: magic, version, sequence number and checksum.
+  // Encodes one slot: magic, version, sequence number and checksum.
   [[nodiscard]] static std::string encode_slot(std::uint64_t sequence, std::uint32_t version = 1) {
     std::string bytes(kMagic);
     append_little_endian(bytes, version, 4);
@@ -395,7 +394,7 @@ class SyncedSequenceFile {
     const std::string parent = std::filesystem::path(path).parent_path().string();
     return status.ok() ? store_detail::sync_directory(env, parent) : status;
   }
-  // Reads the file's two records, and takes the sequence number from the newest valid one.
+  // Reads both slots, and takes the sequence number from the newest valid one.
   [[nodiscard]] Result<void> load_newest_slot() {
     std::array<Slot, 2> slots;
     for (std::size_t number = 0; number < slots.size(); ++number) {
@@ -423,7 +422,7 @@ class SyncedSequenceFile {
     if (const rocksdb::Status status = file_->Sync(); !status.ok()) return io_error("sync", status);
     return {};
   }
-  // Reads one of the file's two records. A missing or damaged record is returned as not valid.
+  // Reads slot 0 or 1. A missing or damaged slot is returned as not valid.
   [[nodiscard]] Result<Slot> read_slot(std::size_t number) {
     std::array<char, kSlotSizeBytes> buffer{};
     rocksdb::Slice bytes;
@@ -448,7 +447,7 @@ class SyncedSequenceFile {
   std::uint64_t sequence_ = 0;
   // The format version that is written to the file.
   std::uint32_t format_version_ = 1;
-  // Which of the file's two records is written next. A power failure can damage only that record.
+  // The slot that is written next. A power failure can damage only that slot.
   std::size_t next_slot_ = 0;
   bool needs_sync_ = false;
 };

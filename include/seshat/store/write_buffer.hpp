@@ -5,10 +5,11 @@
 //   apply ──merge──> [ active ] ──freeze──> [ frozen ] ──one batch──> RocksDB
 //   get ───────────> active, then frozen, then the layers below: store/row_cache.hpp, RocksDB
 //
-// Applied changes need not reach the disk at once, because the log is already durable and a crash
-// applies them again. Collecting them has three benefits: a key that changes often is written once,
-// frequently used rows are found with one hash lookup, and a sorted batch is several times faster
-// to insert.
+// Applied changes need not reach the disk at once: after a crash, they are replayed from the
+// durable Raft log. Buffering them has three benefits:
+// - A key that changes often is written once.
+// - Frequently used rows are found with one hash lookup.
+// - A sorted batch is several times faster to insert.
 //
 // Threads: as stated for each function. Nothing waits for the disk.
 #ifndef SESHAT_STORE_WRITE_BUFFER_HPP

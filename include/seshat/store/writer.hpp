@@ -1,17 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/writer.hpp - writes applied changes from the buffers to RocksDB (write-behind).
 //
-//   applied: 1 ... written ... applied        after a crash: applied again from `written` on
-//                          └── in the buffer, until interval_ms or limit_bytes ──> one batch
+//   log entries   1 ............ written_index ............ applied_index
+//   their changes    in RocksDB                 in the buffer
 //
-// A batch contains all changes up to an applied index, and that index, so after a crash the state
-// is always consistent. A separate thread writes it, in parallel with the log writes of the storage
-// thread.
+// The buffer is written as one batch after about interval_ms, or when it reaches the write
+// threshold. The batch includes its applied index, so after a crash the state is consistent, and
+// later entries are applied again. A writer thread does this in parallel with log writes.
 //
-// Threads: on_entries_applied(): the thread that applies. start_due_writes(), wait_for_running_write(): the storage thread.
-//          write_changes_and_wait(), wait_for_buffer_space(): any other thread. cancel_waits(): any. start(), stop(): the owner.
-//          write_on_this_thread(): after wait_for_running_write(), when nothing is applied any more. The callbacks run on any
-//          of these threads.
+// Threads: the owner:           start(), stop()
+//          the applying thread: on_entries_applied()
+//          the storage thread:  start_due_writes(), wait_for_running_write()
+//          any other thread:    write_changes_and_wait(), wait_for_buffer_space()
+//          any thread:          cancel_waits()
+//          Call write_on_this_thread() only after applying has ended and no write is running.
+//          The callbacks run on any of these threads, or on the writer thread.
 #ifndef SESHAT_STORE_WRITER_HPP
 #define SESHAT_STORE_WRITER_HPP
 
@@ -159,7 +162,7 @@ class StoreWriter {
   }
 
  private:
-  // While the previous batch is written, the buffer may grow to kMaxBufferGrowthFactor * limit_bytes.
+  // While the previous batch is written, the buffer may grow to this multiple of the write threshold.
   static constexpr std::size_t kMaxBufferGrowthFactor = 4;
   // An upper bound for the bytes that a WriteBatch adds to each row's key and value.
   static constexpr std::size_t kRowOverheadBytes = 16;
@@ -190,8 +193,7 @@ class StoreWriter {
   // The buffer size at which a group's changes are written without further delay.
   std::atomic<std::size_t> write_threshold_bytes_{0};
   Callbacks callbacks_;
-  std::mutex
-      mutex_;  // guards the members below, and `is_writing_batch` and `is_sweeping_pages` of each group
+  std::mutex mutex_;  // guards the rest, and the groups' is_writing_batch and is_sweeping_pages
   std::condition_variable state_changed_;
   bool are_waits_cancelled_ = false;
   // The number of write_changes_and_wait() calls that are waiting to run their callback. No write batch starts

@@ -1,15 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cli/import/follow.hpp - `seshat import --follow`: copies a running server, and applies its writes.
+// seshat/cli/import/follow.hpp - `seshat import --follow`: replicates a running Redis server.
 //
 //   each master ──> ReplicaLink ──> its RDB file: checked, and then written ──┬──> ImportTarget
-//                               └─> its writes: choose_replay_action() ──────────────────┘
+//                               └─> its writes: choose_replay_action() ───────┘
 //
-// The only durable state is the import mark (a progress record) in each shard. After a broken
-// connection, a failover or a restart, the masters resume from the offsets in the marks. If one
-// can't, all keys are copied again.
+// The only durable state is a progress record in each shard. After a broken connection, a failover
+// or a restart, replication resumes from the offsets in these records. If a master can't resume
+// from its offset, all keys are copied again.
 //
-// Guarantees: No write is applied twice. An earlier copy is deleted only after all new files were
-//             received and checked, and only while the import has not been finished.
+// Guarantees: No write is applied twice. Before copying again, the import deletes the keys of its
+//             earlier copy. It does so only after it has received and checked all new RDB files,
+//             and never after --finish.
 // Threads:    run() blocks its caller.
 #ifndef SESHAT_CLI_IMPORT_FOLLOW_HPP
 #define SESHAT_CLI_IMPORT_FOLLOW_HPP
@@ -93,9 +94,7 @@ class ContinuousImport {
     return source_.connect_to_masters(replication_positions_);
   }
 
-  // Starts a new import, or takes over an unfinished import that is recorded in the cluster. The
-  // takeover is retried on a conflict, because the last batch of a killed importer may still
-  // arrive.
+  // Starts a new import, or takes over an unfinished import that is recorded in the cluster. The last batch of a killed importer may still arrive and conflict with the takeover. The takeover is then retried.
   [[nodiscard]] CommandOutcome start_or_take_over() {
     if (Result<void> opened = target_.open(); !opened) return to_outcome(opened);
     if (Result<void> empty = are_all_shards_importing() ? Result<void>() : require_empty_target();
@@ -520,7 +519,7 @@ inline std::string missing_writes_reason(const ImportTarget& target,
            at.can_resume_from(master);
   };
   for (const ImportTarget::Shard& shard : target.shards()) {
-    // Skip shards whose progress record an interrupted --finish has already deleted.
+    // An interrupted --finish may already have deleted this shard's progress record.
     if (shard.progress_text.empty()) continue;
     if (!shard.progress.is_copy_complete) return "the copy is not complete";
     if (!std::ranges::equal(shard.progress.positions, masters, is_at_end))
@@ -587,8 +586,7 @@ inline CommandOutcome finish_import(const Options& options, std::ostream& err,
     has_skipped_data = has_skipped_data || shard.progress.has_skipped_data;
   }
   if (has_skipped_data) text += ", but --skip-unsupported has left some out";
-  // Delete the shards' import progress records. Retry on a conflict with the running importer: even
-  // a paused master sends PINGs, which advance the offsets in those records.
+  // Delete the shards' import progress records. The --follow process may still update them, because even a paused master sends PINGs that advance the offsets. Retry after such a conflict.
   for (Result<void> ended; !(ended = target.write_progress_records(ImportProgress{}));) {
     if (!target.take_conflict_flag() || !target.reload_progress_records())
       return {kInProgress, ended.error().text + "; repeat the command"};

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cli/import/replay.hpp - what to do with a command that a Redis master sends to its replicas.
+// seshat/cli/import/replay.hpp - decides how to replay each command that a Redis master replicates.
 //
-// A master sends only commands that have changed something, and the effects of scripts. Relative
-// times have become absolute, and random choices fixed ones.
+// A master replicates only commands that changed data. For a script, it replicates the script's writes. The commands are deterministic: the master replaces relative times with absolute ones, and random choices with their outcome.
 //
 // Threads: any; these are pure functions.
 #ifndef SESHAT_CLI_IMPORT_REPLAY_HPP
@@ -72,7 +71,7 @@ inline Words xnack_as_xclaim(const Words& words) {
   if (equals_ignoring_case(words[3], "fatal"))
     xclaim_words.insert(xclaim_words.end(), {"RETRYCOUNT", "9223372036854775807"});
   xclaim_words.insert(xclaim_words.end(), options,
-                      words.end());  // copy RETRYCOUNT and FORCE, if given
+                      words.end());  // RETRYCOUNT and FORCE, if any
   return xclaim_words;
 }
 

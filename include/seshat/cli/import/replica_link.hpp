@@ -4,11 +4,11 @@
 //   PSYNC ? -1         ──> +FULLRESYNC id offset, an RDB file, and the writes after it
 //   PSYNC id offset+1  ──> +CONTINUE id, and the writes after that offset
 //
-// An offset counts the bytes of the writes. A master disconnects a replica that reads slowly, so a
-// thread reads everything at once, into temporary files.
+// An offset is a byte position in the replication stream. A master disconnects a replica that reads
+// slowly. So a receiver thread reads the stream as it arrives, and spools it to temporary files.
 //
-// Memory:  1 MB, and twice the largest command. The disk has the RDB file and the unapplied writes.
-// Threads: one owner, and a thread of its own.
+// Memory:  1 MB, plus twice the largest command. The RDB file and unapplied writes are on disk.
+// Threads: one owner makes all calls; the link starts its own receiver thread.
 #ifndef SESHAT_CLI_IMPORT_REPLICA_LINK_HPP
 #define SESHAT_CLI_IMPORT_REPLICA_LINK_HPP
 
@@ -38,8 +38,7 @@ class ReplicaLink {
  public:
   // The progress of the replication from the source server.
   struct Status {
-    std::optional<ReplicationPosition>
-        stream_start;  // where the write stream begins; nullopt: not begun yet
+    std::optional<ReplicationPosition> stream_start;  // nullopt until the write stream begins
     std::uint64_t rdb_bytes = 0;
     // Why the replication link has ended; nullopt while it runs. The exit code kNotReachable means
     // that reconnecting may help. kInProgress means that all keys must be copied again.
@@ -207,7 +206,7 @@ class ReplicaLink {
     return sent || ok_or_record_error(sent.error());
   }
 
-  // Returns whether `result` is a success. Otherwise, stores its error and `code` in `link_error_`.
+  // Returns whether `result` is a success. On failure, stores the error and `code` in `link_error_`.
   [[nodiscard]] bool ok_or_record_error(const Result<void>& result, ExitCode code = kNotReachable) {
     if (!result)
       link_error_ = {code, "the replication from " + master_.address_text() +
@@ -220,7 +219,6 @@ class ReplicaLink {
   std::string input_;
   detail::CommandOutcome link_error_;
   detail::Deadline idle_deadline_ = detail::deadline_after_ms(kIdleTimeoutMs);
-  // A temporary file with the RDB dump that the master has sent.
   backup::TempFileBuffer rdb_file_;
   // State of the thread that calls next_command().
   resp::RequestParser parser_{resp::Limits::none()};
@@ -230,8 +228,7 @@ class ReplicaLink {
   std::atomic<bool> is_stopping_ = false;
   mutable std::mutex mutex_;  // guards `status_` and `spool_files_`
   Status status_;
-  std::deque<backup::TempFileBuffer>
-      spool_files_;  // temporary files with the replicated writes, oldest first
+  std::deque<backup::TempFileBuffer> spool_files_;  // the replicated writes, oldest first
   std::thread thread_;
 };
 

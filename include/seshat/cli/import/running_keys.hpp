@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cli/import/running_keys.hpp - reads the keys of a running server, or of all masters of a cluster.
+// seshat/cli/import/running_keys.hpp - reads the keys of a running server or Redis Cluster.
 //
 //   SCAN ──> STRLEN, TYPE, PEXPIRETIME ──> GET, DUMP ──> records
-//   FUNCTION LIST WITHCODE ────────────────────────────>
+//   FUNCTION LIST WITHCODE ────────────────────────────> records
 //
-// Memory:  about 16 MB of values at a time, or the largest one.
+// Memory:  about 16 MB of values at a time, or a single larger value.
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_IMPORT_RUNNING_KEYS_HPP
 #define SESHAT_CLI_IMPORT_RUNNING_KEYS_HPP
@@ -176,21 +176,17 @@ class ServerKeyScanner final : public backup::RecordSource {
     backup::RdbElementReader elements;
   };
   static constexpr std::size_t kMaxFetchBytes = 16 << 20;
-  static constexpr std::int64_t kTtlOfMissingKey =
-      -2;  // PTTL's reply for a key that does not exist
+  static constexpr std::int64_t kTtlOfMissingKey = -2;  // as returned by PTTL
 
   [[nodiscard]] Error make_read_error(const std::string& why) const {
     return Error{current_master().address_text() + " can't be read: " + why};
   }
 
-  // Sends a command to the master that is being scanned, and returns the reply.
   [[nodiscard]] Result<resp::Value> call_current_master(const std::vector<std::string>& words) {
     return current_master().call(words, timeout_ms_);
   }
 
-  // Reads the current master's databases, run id and functions. A Seshat node is first sent
-  // READONLY, so that a follower answers, and SESHAT.FORWARD, so that SCAN also covers the shards
-  // that the node does not lead.
+  // Reads the current master's databases, run id and functions. If the source is a Seshat node, two commands are sent first. READONLY lets a follower answer. SESHAT.FORWARD makes SCAN also cover the shards that the node does not lead.
   [[nodiscard]] Result<void> read_server_metadata() {
     if (current_master().is_seshat()) {
       for (const char* command : {"READONLY", "SESHAT.FORWARD"})
@@ -407,13 +403,11 @@ class ServerKeyScanner final : public backup::RecordSource {
   std::vector<MasterConnection> masters_;
   backup::BackupInfo info_;
   std::string run_id_;
-  std::vector<std::string>
-      function_libraries_;  // function libraries that next() has not returned yet
+  std::vector<std::string> function_libraries_;  // not yet returned by next()
   std::string function_list_error_;
   std::vector<SourceDatabase> databases_;  // the databases to scan; at least one
   std::size_t database_index_ = 0;  // index in `databases_` of the database that is being scanned
-  std::map<std::size_t, std::uint32_t>
-      selected_database_by_master_;  // master index -> its selected database
+  std::map<std::size_t, std::uint32_t> selected_database_by_master_;  // keyed by master index
   std::string scan_cursor_ = "0";
   bool has_scan_begun_ = false;  // whether a SCAN was sent, so that cursor "0" means the end
   // Keys from the last SCAN whose values have not been fetched yet, consumed from the back.

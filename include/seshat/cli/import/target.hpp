@@ -1,11 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import/target.hpp - sends commands to the shards of a cluster, each exactly once.
 //
-//   queue_command() ──> a queue for each shard ── flush() ──> SESHAT.IMPORT APPLY (kv/commands/import.hpp)
+//   queue_command() ──> shard's queue ── flush() ──> SESHAT.IMPORT APPLY (kv/commands/import.hpp)
 //
 // Each shard's progress record says up to which offset it has applied the writes of each master.
-// After a crash, shards may differ. The writes are then read again from the lowest offset, and each
-// shard skips those that it has.
+// After a crash, these offsets may differ between shards. Replication then resumes from the lowest offset, and writes that a shard has already applied are not sent to it again.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_IMPORT_TARGET_HPP
@@ -74,9 +73,8 @@ struct ImportProgress {
 class ImportTarget {
  public:
   struct QueuedCommand {
-    std::string
-        encoded_arguments;  // RESP bulk strings: database, argument count, then the arguments
-    std::size_t argument_count = 0;  // number of bulk strings in `words`
+    std::string encoded_arguments;   // RESP bulk strings: database, count, arguments
+    std::size_t argument_count = 0;  // number of bulk strings in `encoded_arguments`
     std::uint64_t offset = 0;  // replication offset after the command; 0 during the initial copy
     std::uint32_t database = 0;
   };
@@ -154,7 +152,7 @@ class ImportTarget {
   }
 
   // Ends the import with an error if slots or databases have moved between shards since open().
-  // Such moves are blocked only once every shard has stored an import progress record.
+  // This can happen because the cluster allows moves until every shard has stored an import progress record.
   [[nodiscard]] Result<void> check_shard_map_unchanged() {
     const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
@@ -240,7 +238,7 @@ class ImportTarget {
   }
 
   // Sends the queued commands to the shards. Each shard advances its replication position for
-  // `master` to at least `reached`. Pass null during the initial copy, which has no positions.
+  // `master` to at least `reached`. Pass a null `reached` during the initial copy, which has no positions.
   [[nodiscard]] Result<void> flush(std::size_t master = 0,
                                    const ReplicationPosition* reached = nullptr) {
     queued_command_count_ = queued_bytes_ = 0;
@@ -323,8 +321,7 @@ class ImportTarget {
     return {};
   }
 
-  // Queues the command `args` for the shard at `index`. Skips the command if the shard has already
-  // reached its replication offset.
+  // Queues the command `args` for the shard at `index`. Skips the command if the shard's replication offset shows that it was already applied.
   [[nodiscard]] Result<void> queue_for_shard(std::size_t index, Args args,
                                              const WriteOrigin& origin) {
     Shard& shard = shards_[index];

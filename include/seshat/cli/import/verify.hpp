@@ -1,13 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cli/import/verify.hpp - `seshat import --verify`: compares all keys of two sides.
+// seshat/cli/import/verify.hpp - `seshat import --verify`: compares the keys of source and target.
 //
 //   records of each side ──> a digest for each key ──> 128 temporary files, by the hash of the key
 //
-// The files are then compared one at a time. The comparison ignores keys and fields that expire during
-// it. It also ignores what Redis does not always send to its replicas: idle consumers, the counters and
+// The files are then compared one at a time. Keys and fields that expire before the comparison ends are ignored. So is state that Redis does not always send to its replicas: idle consumers, the counters and
 // times of deliveries, and the cached count of a HyperLogLog.
 //
-// Memory:  the names of a 128th of the keys.
+// Memory:  the names and digests in one file, about 1/128 of all keys.
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_IMPORT_VERIFY_HPP
 #define SESHAT_CLI_IMPORT_VERIFY_HPP

@@ -7,7 +7,7 @@
 // have the same limit as with SET. Functions that write run twice: first to check the arguments,
 // then on every replica (docs/adding-a-command.md).
 //
-// Threads: functions that read run wherever their map allows it, others where entries are applied.
+// Threads: reads run on any thread that their map allows; writes run where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_BIT_HPP
 #define SESHAT_KV_COMMANDS_BIT_HPP
 
@@ -88,7 +88,7 @@ inline std::optional<std::uint64_t> find_bit(std::string_view data, BitRange ran
 }
 
 // Reads `range` of the string in chunks, and calls visit(data, bits, base) for each chunk until
-// `visit` returns false. `data` begins at bit `base` of the string, and `bits` is relative to it.
+// `visit` returns false. `data` begins at bit `base` of the string, and `bits` is relative to `base`.
 template <class Visit>
 void for_each_bit_chunk(String& text, BitRange range, Visit visit) {
   constexpr std::uint64_t kChunkBits = 4 * String::kPageBytes * 8;

@@ -4,7 +4,7 @@
 // These functions never wait: they pop, or reply null. The server repeats the request when one of
 // its keys gains an element (server/blocked_clients.hpp). Replies are those of Redis 7.4.
 //
-// Threads: where entries are applied; waits_...() on any thread.
+// Threads: commands run where entries are applied. Any thread may call timeout_from_...().
 #ifndef SESHAT_KV_COMMANDS_BLOCKING_HPP
 #define SESHAT_KV_COMMANDS_BLOCKING_HPP
 

@@ -3,18 +3,18 @@
 // sorted sets and streams.
 //
 //   read    answer_from_collections(call, reply, [&](CollectionReader& in) {
-//             Hash* hash = in.open<ValueType::kHash>(call.args[1]);            null: there is none
+//             Hash* hash = in.open<ValueType::kHash>(call.args[1]);            null: no such key
 //             reply.integer(hash != nullptr ? hash->size() : 0);
 //           });
 //
 //   write   ChangedValue<ValueType::kHash> hash(call, call.args[1]);
-//           if (hash.is_refused()) return;                                     it has another type
+//           if (hash.is_refused()) return;                                     wrong type
 //           hash->put(field, value);
 //           hash.save();
 //
-// Guarantees: A reply comes from one state of all keys that a command reads. If entries are applied
-//             during a read, it is repeated.
-// Threads:    reads may run wherever their map allows it, writes where entries are applied.
+// Guarantees: a command sees one consistent state of all keys that it reads. If one of these keys
+//             changes during the read, the read is repeated.
+// Threads:    reads run on any thread that their map allows; writes run where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_COLLECTION_CALLS_HPP
 #define SESHAT_KV_COMMANDS_COLLECTION_CALLS_HPP
 
@@ -165,9 +165,7 @@ class CollectionReader {
   // Opens the collection stored in `value`, and adds `key` to `opened_keys_`.
   template <ValueType kType>
   Contents<kType>* add(std::string_view key, const StoredValue& value);
-  // Opens a hash whose fields can expire. The key may change between reading it and reading the
-  // clock, so finish() must recheck it. An extra item in `opened_keys_`, for the expiry times,
-  // forces that check.
+  // Opens a hash whose fields can expire. The key may change before the clock is read, so finish() must recheck the key. finish() always rechecks if `opened_keys_` has two or more items, and this function adds an extra item for the expiry times.
   [[nodiscard]] std::shared_ptr<Hash> open_hash_with_expiry(std::string_view key,
                                                             const StoredValue& value) {
     const ReadTimes times = call_.times();
@@ -209,7 +207,7 @@ class CollectionReader {
   bool has_wrong_type_ = false;
 };
 
-// Calls reply_with_elements(CollectionReader&) to write the reply, and retries if a key changed during the read.
+// Calls answer(CollectionReader&) to write the reply, and retries if a key changed during the read.
 // After three attempts, returns kNotInMemory, so that the caller retries on a snapshot.
 template <class Answer>
 [[nodiscard]] Lookup answer_from_collections(const ReadCall& call, resp::Writer& reply,
@@ -246,8 +244,7 @@ class ChangedValue {
  public:
   // Opens the collection at `key`. If the key has another type, writes the WRONGTYPE error.
   ChangedValue(WriteCall& call, std::string_view key);
-  // A tag for the constructor that replaces the key's value, whatever its type, with an empty
-  // collection that has no expiry time.
+  // Selects the constructor that discards the key's old value, whatever its type. The new collection starts empty and has no expiry time.
   struct ReplaceTag {};
   ChangedValue(WriteCall& call, std::string_view key, ReplaceTag) : call_(call), key_(key) {
     open({});
@@ -314,7 +311,6 @@ class ChangedValue {
 
   WriteCall& call_;
   const std::string key_;
-  // Whether the key existed when it was opened.
   bool existed_ = false;
   std::optional<std::uint64_t> expires_at_ms_;
   std::unique_ptr<Contents<kType>> contents_;
@@ -354,7 +350,6 @@ class RandomGenerator {
   }
 
  private:
-  // The state of the splitmix64 generator.
   std::uint64_t state_;
 };
 

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/commands/encodings.hpp - TYPE and OBJECT ENCODING: what Redis calls a value.
+// seshat/kv/commands/encodings.hpp - the names that TYPE and OBJECT ENCODING report.
 //
-// Seshat stores collections differently (collections/collection.hpp). But some clients and tests
-// look at the encoding, so it follows the default thresholds of Redis 7.4. Unlike in Redis, a
-// collection that has shrunk gets its first encoding back.
+// Seshat does not use Redis' encodings (see collections/collection.hpp), but some clients and tests
+// check them. So it reports the encoding that Redis 7.4 would choose with its default thresholds.
+// Unlike in Redis, every collection that shrinks is reported with the compact encoding again.
 //
 // Threads: any.
 #ifndef SESHAT_KV_COMMANDS_ENCODINGS_HPP

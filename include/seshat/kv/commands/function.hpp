@@ -2,11 +2,11 @@
 // seshat/kv/commands/function.hpp - FUNCTION, FCALL and FCALL_RO.
 //
 //   FUNCTION LOAD ──> the code runs once, and registers functions ──> rows (kv/function_store.hpp)
-//   FCALL         ──> as EVAL does (kv/commands/script.hpp), with a function of a stored library
+//   FCALL         ──> runs a stored function the way EVAL runs a script (kv/commands/script.hpp)
 //
 // Every replica loads a library when its entry is applied, and gets the same functions.
 //
-// Threads: as kv/commands/script.hpp.
+// Threads: see kv/commands/script.hpp.
 #ifndef SESHAT_KV_COMMANDS_FUNCTION_HPP
 #define SESHAT_KV_COMMANDS_FUNCTION_HPP
 
@@ -280,8 +280,7 @@ inline Lookup read_all_libraries(const ReadCall& call, std::vector<FunctionLibra
   return ReadCall::to_read_result(lookup);
 }
 
-// Calls visit(code) for each library until `visit` returns false. Returns kNotInMemory, which makes
-// the command run again, if a library was replaced after the list was read.
+// Calls visit(code) for each library until `visit` returns false. If a library was replaced after `libraries` was read, returns kNotInMemory so that the command runs again.
 template <class Visit>
 Lookup for_each_library_code(const ReadCall& call, const std::vector<FunctionLibrary>& libraries,
                              Visit visit) {

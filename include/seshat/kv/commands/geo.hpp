@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/commands/geo.hpp - GEOADD, GEOSEARCH and other commands for places on the earth.
+// seshat/kv/commands/geo.hpp - GEOADD, GEOSEARCH and other geospatial commands.
 //
 //   GEOSEARCH bikes FROMLONLAT 15 37 BYRADIUS 200 km ASC COUNT 10 WITHDIST
 //
-// Places are members of a sorted set; their scores are those of kv/commands/geohash.hpp. Replies and errors
-// are those of Redis 7.4.
+// A location is a member of a sorted set. Its score encodes its coordinates
+// (kv/commands/geohash.hpp). Replies and errors are those of Redis 7.4.
 //
 // Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_GEO_HPP
@@ -53,8 +53,7 @@ enum class DistanceOrder : std::uint8_t { kNone, kNearestFirst, kFarthestFirst }
 // The parsed arguments of GEOSEARCH, GEORADIUS and their variants.
 struct GeoQuery {
   geohash::SearchArea area;
-  std::optional<std::string_view> center_member =
-      {};                      // if set, the search is centered on this member
+  std::optional<std::string_view> center_member = {};  // if set, determines `area.center`
   double meters_per_unit = 1;  // size of the query's distance unit, such as 1000 for km
   DistanceOrder order = DistanceOrder::kNone;
   std::uint64_t count = 0;   // maximum number of results; 0: no limit
@@ -251,7 +250,7 @@ inline bool parse_options(Args options, SearchVariant variant, std::string_view 
   }
   const std::string problem = options_error(query, variant, seen_options, command);
   if (!problem.empty()) reply.error(problem);
-  // COUNT without ANY returns the nearest places, so they must be sorted.
+  // COUNT without ANY returns the nearest matches, so they must be sorted.
   if (query.count > 0 && !query.accepts_any && query.order == DistanceOrder::kNone) {
     query.order = DistanceOrder::kNearestFirst;
   }

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/commands/geohash.hpp - places on the earth as scores of a sorted set, and their distances.
+// seshat/kv/commands/geohash.hpp - encodes coordinates as sorted-set scores; computes distances.
 //
 //   point_to_score({13.361389, 38.115556}) ──> 3479099956230698
-//   covering_score_ranges(area) ──> at most 9 ranges of scores, in which everything in the area lies
+//   covering_score_ranges(area) ──> at most 9 score ranges that contain every point of the area
 //
-// A score has 52 bits: 26 of the latitude and 26 of the longitude in turn, the longitude first. Its
-// first 2 n bits name one of the 4^n cells of a grid, so the places in a cell have consecutive
-// scores.
+// A score has 52 bits. It interleaves 26 bits of longitude with 26 bits of latitude, longitude
+// first. The first 2n bits select one of the 4^n cells of a grid, so the points in a cell have
+// consecutive scores.
 //
 //   longitude   0 1 1 0 ...      each bit halves -180 to 180 degrees
 //   latitude     1 0 1 1 ...     each bit halves -85.05112878 to 85.05112878 degrees
@@ -14,7 +14,7 @@
 // Scores, cells and distances are those of Redis 7.4, where the earth is a sphere with a radius of
 // 6372797.560856 m.
 //
-// Guarantees: equal results on every machine: sin, cos and asin are those of script/elementary.hpp.
+// Guarantees: equal results on every machine, as sin, cos and asin come from script/elementary.hpp.
 // Threads:    any.
 #ifndef SESHAT_KV_COMMANDS_GEOHASH_HPP
 #define SESHAT_KV_COMMANDS_GEOHASH_HPP
@@ -217,7 +217,7 @@ inline bool neighborhood_covers(const Cell& cell, const BoundingBox& bounds) {
   return text + '0';
 }
 
-// Returns the great-circle distance between two places, using the haversine formula.
+// Returns the great-circle distance between two points, using the haversine formula.
 [[nodiscard]] inline double distance_m(const GeoPoint& from, const GeoPoint& to) {
   using script::elementary::asin;
   using script::elementary::cos;
@@ -240,7 +240,7 @@ inline std::optional<double> SearchArea::distance_if_inside(const GeoPoint& plac
     }
     return distance_m(center, place);
   }
-  // Reject distant places early: the north-south distance is a cheap lower bound.
+  // Reject distant points early: the north-south distance is a cheap lower bound.
   const double min_distance_m = latitude_distance_m(center.latitude, place.latitude);
   constexpr double kRoundingMargin = 1.000001;
   if (min_distance_m > *radius_m * kRoundingMargin) return std::nullopt;

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/hash_expiry.hpp - HEXPIRE, HSETEX and other commands for fields that expire.
 //
-// Replies and errors are those of Redis 7.4; HGETDEL, HGETEX and HSETEX are those of Redis 8. Fields
-// expire by the time of the log, as keys do (kv/keyspace.hpp).
+// Replies and errors are those of Redis 7.4; HGETDEL, HGETEX and HSETEX follow Redis 8. Like keys,
+// fields expire by the timestamps in the Raft log, not by the local clock (kv/keyspace.hpp).
 //
 // Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_HASH_EXPIRY_HPP

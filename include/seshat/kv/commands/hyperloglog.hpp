@@ -1,24 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/commands/hyperloglog.hpp - PFADD, PFCOUNT, PFMERGE and PFDEBUG: a HyperLogLog estimates
-// how many different elements were added, with 12 KB.
+// seshat/kv/commands/hyperloglog.hpp - PFADD, PFCOUNT, PFMERGE and PFDEBUG.
 //
-//   HyperLogLog counter;  counter.add("ann");  counter.add("bob");  counter.count() ──> 2
+// A HyperLogLog estimates the number of distinct elements, using at most 12 KB:
 //
-// An element is hashed. 14 bits of the hash choose one of 16,384 registers. The register keeps the
-// longest run of zeros at the beginning of the other 50 bits, plus 1. Many different elements make
-// long runs likely, so the registers tell how many there were, with a standard error of 0.81 %.
+//   PFADD visitors ann bob ann;  PFCOUNT visitors ──> 2
+//
+// Each element is hashed. 14 bits of the hash choose one of 16,384 registers. In the other 50 bits,
+// the trailing zeros are counted, and the register keeps the highest count plus 1. High counts need
+// many distinct elements, so the registers reveal that number, with a standard error of 0.81 %.
 //
 // P. Flajolet et al., "HyperLogLog", 2007.
 // O. Ertl, "New cardinality estimation algorithms", arXiv:1702.01284.
 //
-// The bytes are those of Redis 7.4, so a value can be copied between both:
+// The byte format is that of Redis 7.4, so values can be copied between Redis and Seshat:
 //
-//   H Y L L   encoding   0 0 0   the last count   registers
+//   H Y L L   encoding   0 0 0   cached count   registers
 //
-// The encoding is 0 for dense and 1 for sparse registers. The count has 8 bytes, little-endian.
+// The encoding is 0 for dense and 1 for sparse. The cached count has 8 bytes, little-endian. If its
+// highest bit is set, the count is out of date.
 //
-// The highest bit of the last count says that it is out of date. Dense registers have 6 bits each,
-// the lowest bits of a byte first. Sparse registers are runs of equal ones:
+// Dense registers have 6 bits each, packed from the lowest bit of a byte. The sparse encoding
+// stores runs of equal registers:
 //
 //   00nnnnnn             n + 1 registers are 0
 //   01nnnnnn nnnnnnnn    n + 1 registers are 0
@@ -28,10 +30,10 @@
 //
 // A value is sparse until it has more than 3,000 bytes, or a register above 32.
 //
-// Replies and errors are those of Redis 7.4. Unlike there, PFCOUNT only reads, so it does not store
-// what it has counted.
+// Replies and errors are those of Redis 7.4. Unlike in Redis, PFCOUNT never writes, so it does not
+// update the cached count.
 //
-// Guarantees: never trusts the bytes; equal results on every machine.
+// Guarantees: corrupt values are handled safely. Results are equal on every machine.
 // Threads:    pfcount() may run on any thread, other commands where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_HYPERLOGLOG_HPP
 #define SESHAT_KV_COMMANDS_HYPERLOGLOG_HPP
@@ -100,7 +102,6 @@ class HyperLogLog {
   }
   // Converts to the dense encoding. Returns false if this HyperLogLog is damaged.
   [[nodiscard]] bool make_dense();
-  // Marks the cardinality that is cached in the header as out of date.
   void invalidate_cached_count() {
     bytes_[kCachedCountOffset + 7] = static_cast<char>(bytes_[kCachedCountOffset + 7] | '\x80');
   }
@@ -435,7 +436,6 @@ inline void HyperLogLog::join_runs(std::size_t at) {
 
 namespace seshat::hyperloglog_commands {
 
-// The error reply for a HyperLogLog whose encoding is corrupt.
 inline constexpr std::string_view kCorruptHllError = "INVALIDOBJ Corrupted HLL object detected";
 
 // Writes a WRONGTYPE error and returns true if `value` is not a HyperLogLog.

@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/import.hpp - SESHAT.IMPORT: applies the writes of another server exactly once.
 //
-// `seshat import --follow` stores a mark in each shard, which says how far it has come. A batch of
-// commands is one log entry that replaces the mark. It is refused if the shard has another mark than
-// the tool expects. So a batch can be sent again, and a late one of a killed tool does no harm.
+// `seshat import --follow` records its progress in each shard, as a string called the mark. Each
+// batch of commands is one log entry, and names the expected mark and the next one. The shard runs
+// the batch only if it has the expected mark. So it is safe to send a batch twice, and a delayed
+// batch from a killed import does no harm.
 //
-// The commands of a batch may be old. A key that has expired by now may get more time from a later
-// one. So, as on a replica of Redis, expired keys and fields are hidden from clients, but a batch
-// still finds them, and they are not removed while there is a mark. Other clients can't write
-// during that time. With APPLYDB, all this holds for only one database, and the others work as usual.
+// The imported commands may be old: a key may look expired although a later command extends its
+// time to live. So expired keys and fields are not removed during an import. As on a Redis replica,
+// they are hidden from clients, but imported commands still see them. Other clients can't write
+// during an import. With APPLYDB, these rules apply to one database; the others work as usual.
 //
 // Threads: MARK may run on any thread, APPLY where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_IMPORT_HPP
@@ -110,7 +111,7 @@ inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only_datab
 inline void apply_to_all_databases(WriteCall& call) { apply_batch(call, std::nullopt); }
 
 // Implements SESHAT.IMPORT APPLYDB, which applies a batch of imported commands to one database. Its
-// arguments are those of APPLY, with the database number inserted after `next-mark`.
+// arguments are those of APPLY, with the database index inserted after `next-mark`.
 inline void apply_to_database(WriteCall& call) {
   ArgumentReader in(call.args.subspan(5));
   const std::uint32_t database = in.take_database_index();

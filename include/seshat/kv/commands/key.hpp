@@ -315,8 +315,7 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
   return call.to_read_result(lookup);
 }
 
-// Implements the read that WATCH needs. For each key, replies with the four integers of its
-// WatchToken, which EXEC later uses to detect whether the key has changed.
+// Implements the read that WATCH needs. For each key, replies with the four integers of its WatchToken. EXEC later uses the token to detect whether the key has changed.
 inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
   const ReadTimes times = call.times();
   const std::size_t begin = reply.size();

@@ -3,10 +3,10 @@
 //
 // Replies and errors are those of Redis 7.4.
 //
-// In a log entry, every replica must get the same reply and count the same work. So only the rows of
-// the database count there, and not deleted ones, which each replica removes at its own time.
+// When a scan runs in a log entry, every replica must compute the same reply and charge the same
+// work. Replicas compact deleted rows at different times, so such a scan counts only live rows.
 //
-// Threads: the pool or an applier, where scans may wait for the disk.
+// Threads: scans may wait for the disk, so they run in the thread pool or on an apply thread.
 #ifndef SESHAT_KV_COMMANDS_SCAN_HPP
 #define SESHAT_KV_COMMANDS_SCAN_HPP
 
@@ -37,7 +37,7 @@ namespace seshat::key_commands {
 using arguments::kNotAnInteger;
 using arguments::kSyntaxError;
 
-// The exclusive upper bound of key positions. A position (ValueRowKeyParts::position) combines a key's
+// The exclusive upper bound of key positions. A position (ValueRowKeyParts::slot_and_hash) combines a key's
 // slot and hash, and defines the order of a scan.
 inline constexpr std::uint64_t kScanPositionLimit = std::uint64_t{kSlotCount} << 48;
 
@@ -45,43 +45,37 @@ inline constexpr std::uint64_t kScanPositionLimit = std::uint64_t{kSlotCount} <<
 //
 //   slot: 14 bits | top of the key's hash: 17 bits | part: 6 bits | kCursorMagic: 16 bits
 //
-// The slot and hash bits select a range of keys, called a section.
-// Most sections have at most one key, and SCAN normally returns a whole section in one reply.
-// An oversized section, whose key hashes may all be equal, is divided into parts by a second hash.
+// The slot and hash bits select a range of keys, called a bucket. Most buckets have at most one
+// key, and SCAN normally returns a whole bucket in one reply. An oversized bucket is divided into
+// parts by a second hash, because the first hashes of its keys may all be equal.
 // A cursor without kCursorMagic, such as 0, is taken as a key position.
 inline constexpr int kKeyHashBits = 48;
 // How many top bits of a key's hash the cursor contains.
 inline constexpr int kBucketHashBits = 17;
-inline constexpr int kBucketPartBits = 6;  // cursor bits that subdivide a hash range with many keys
+inline constexpr int kBucketPartBits = 6;  // cursor bits that select a part of a large bucket
 // The number of low bits of a cursor that hold kCursorMagic, which marks the cursor as valid.
 inline constexpr int kCursorMagicBits = 16;
 inline constexpr std::uint64_t kCursorMagic = 0x5ca7;
 inline constexpr std::uint64_t kCursorLimit = 1ULL << 53;  // exclusive upper bound of cursors
-// SCAN splits a section (a range of key hashes) into this many parts if it is too large for one
-// reply.
+// A bucket that is too large for one reply is split into this many parts.
 inline constexpr std::uint64_t kPartsPerBucket = 1ULL << kBucketPartBits;
-// The number of sections. A section consists of the keys that share a slot and a hash prefix.
+// The number of buckets. A bucket consists of the keys that share a slot and a hash prefix.
 inline constexpr std::uint64_t kScanBucketCount = std::uint64_t{kSlotCount} << kBucketHashBits;
-// The number of key hashes in a section: the keys that share a slot and a hash prefix.
 inline constexpr std::uint64_t kPositionsPerBucket = 1ULL << (kKeyHashBits - kBucketHashBits);
 static_assert(kScanBucketCount << (kBucketPartBits + kCursorMagicBits) == kCursorLimit);
-// Size limit for returning a section (the keys that share a slot and a hash prefix) in one SCAN
-// reply. A section with more keys is split into parts, and each call returns one part.
+// A bucket with more keys than this is split into parts, and each SCAN call returns one part.
 inline constexpr std::uint64_t kMaxUnsplitBucketRows = 256;
 
 // A decoded SCAN cursor: the point at which the scan continues.
 struct DecodedCursor {
   std::uint64_t position = 0;  // position in the scan order: a key's slot and hash
-  // The number of the next part to read. A key range is split into parts only if it is too large
-  // for one reply; otherwise this is 0.
+  // The next part to read if the bucket is too large for one reply; otherwise 0.
   std::uint64_t part = 0;
 
-  // Returns the index of the cursor's section: the keys that share a slot and a hash prefix.
   [[nodiscard]] std::uint64_t bucket_index() const { return position / kPositionsPerBucket; }
 };
 
-// Builds the SCAN cursor for a section (a range of key hashes) and a part (a subset of its keys).
-// Returns 0, which ends the scan, only if `section` is past the last section.
+// Builds the SCAN cursor from a bucket index and a part of that bucket. If the index is past the last bucket, returns 0 to end the scan.
 inline std::uint64_t encode_cursor(std::uint64_t section, std::uint64_t part) {
   if (section >= kScanBucketCount) return 0;
   return ((section << kBucketPartBits | part) << kCursorMagicBits) | kCursorMagic;
@@ -101,7 +95,7 @@ inline DecodedCursor decode_cursor(std::uint64_t cursor) {
   return {cursor, 0};
 }
 
-// Returns which part `key` belongs to when a section (a range of key hashes) is too large for one
+// Returns which part `key` belongs to when its bucket is too large for one
 // SCAN reply. The part comes from a second hash function, which usually separates keys whose first
 // hashes collide by accident or by attack.
 inline std::uint64_t bucket_part_of(std::string_view key) {
@@ -109,16 +103,14 @@ inline std::uint64_t bucket_part_of(std::string_view key) {
   return ((hash ^ hash >> 32) * kSplitmix64Step) >> (64 - kBucketPartBits);
 }
 
-// Selects the storage rows of one database during a scan. Row keys identify the database by an
-// internal number, which SWAPDB or FLUSHDB may have changed since the request arrived. So the scan
+// Selects the storage rows of one database during a scan. Row keys identify the database by its storage number, which SWAPDB or FLUSHDB may have changed since the request arrived. So the scan
 // first reads the number from the stored MachineState, in the same snapshot as the other rows.
 class DatabaseRowFilter {
  public:
   DatabaseRowFilter(std::uint32_t database, std::uint64_t from, std::uint64_t to)
       : database_(database), first_position_(from), end_position_(to) {}
 
-  // Sets the internal number that identifies the database in row keys, for callers that already
-  // know the number. Returns the row key at which to start the scan.
+  // Sets the database's storage number, for callers that already know it. Returns the row key at which to start the scan.
   [[nodiscard]] std::string start_with_database_number(std::uint32_t number) {
     database_number_ = number;
     return first_row_key_at(number, first_position_);
@@ -163,7 +155,7 @@ class DatabaseRowFilter {
   }
 
  private:
-  // Handles the first row of the scan: reads the database's internal number from the MachineState.
+  // Handles the first row of the scan: reads the database's storage number from the MachineState.
   // If no MachineState is stored yet, the database still has its initial number.
   [[nodiscard]] RowKind read_database_number(std::string_view row, std::string_view record,
                                              std::string& skip_to) {
@@ -180,7 +172,7 @@ class DatabaseRowFilter {
   const std::uint32_t database_;  // database index, as in SELECT
   const std::uint64_t first_position_;
   const std::uint64_t end_position_;
-  std::optional<std::uint32_t> database_number_;  // internal number of the database in row keys
+  std::optional<std::uint32_t> database_number_;  // the database's storage number
 };
 
 // Charges the cost of a scan to the work limit of the enclosing transaction or script. charge_row() and
@@ -287,7 +279,6 @@ class KeyFilter {
     glob_.raise_step_limit(kGlobStepsPerKey + kGlobStepsPerByte * key.size());
     return glob_.matches(pattern_, key);
   }
-  // Returns whether pattern matching has exceeded its work limit.
   [[nodiscard]] bool has_exceeded_work_limit() const { return glob_.is_over_step_limit(); }
 
  private:
@@ -350,13 +341,13 @@ struct ScanPage {
 };
 
 // Collects the keys for one SCAN reply in `page`, until COUNT keys were examined or the reply is
-// full. It stops only between sections (groups of keys that share a slot and a hash prefix). If the
-// first section exceeds kMaxUnsplitBucketRows, it adds no keys and sets `needs_parts`: the caller must
+// full. It stops only between buckets (groups of keys that share a slot and a hash prefix). If the
+// first bucket exceeds kMaxUnsplitBucketRows, it adds no keys and sets `needs_parts`: the caller must
 // then use scan_bucket_part().
 inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, ScanPage& page,
                                  bool& needs_parts) {
-  std::uint64_t section = kScanBucketCount;  // key range being read; kScanBucketCount: none yet
-  std::uint64_t rows = 0;                    // number of keys examined in `section`
+  std::uint64_t section = kScanBucketCount;  // the current bucket; kScanBucketCount: none yet
+  std::uint64_t rows = 0;                    // number of keys examined in the current bucket
   std::uint64_t rows_before_section = 0;
   std::size_t keys_before_section = 0;
   std::size_t size_bytes = 0;
@@ -384,8 +375,8 @@ inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, Sca
       options.type);
 }
 
-// Fills `page` with one part of a section (a range of key hashes) that is too large for one SCAN
-// reply. Each call reads the whole section and keeps only the keys of the cursor's part.
+// Fills `page` with one part of a bucket that is too large for one SCAN
+// reply. Each call reads the whole bucket and keeps only the keys of the cursor's part.
 inline Lookup scan_bucket_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
   const DecodedCursor place = decode_cursor(page.cursor);
   const std::uint64_t section = place.bucket_index();

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/script.hpp - EVAL, EVALSHA and SCRIPT.
 //
-//   EVAL ──> check the arguments ─> try_eval_as_read(): it only reads ──────> reply
-//                               └─> log entry (kScripts) ──> eval() on every replica ──> reply
-//   EVAL_RO ──────────────────────> try_eval_as_read() ─────────────────────> reply
+//   EVAL ──> check the arguments ─┬─> try_eval_as_read(), if the script only reads ─────> reply
+//                                 └─> log entry (kScripts) ──> eval() on every replica ─> reply
+//   EVAL_RO ────────────────────────> try_eval_as_read() ───────────────────────────────> reply
 //
-// Threads: checks and writes as in kv/command.hpp, but see kv/script_runs.hpp.
+// Threads: the rules of kv/command.hpp apply. kv/script_runs.hpp describes where scripts run.
 #ifndef SESHAT_KV_COMMANDS_SCRIPT_HPP
 #define SESHAT_KV_COMMANDS_SCRIPT_HPP
 
@@ -58,7 +58,6 @@ class ReadOnlyScriptCache {
   }
 
  private:
-  // The limit for the total size of the cached scripts. A full cache is cleared.
   static constexpr std::size_t kMaxSizeBytes = 4 << 20;
   static constexpr std::size_t kEntryOverheadBytes = 200;  // approximate overhead of a map entry
 
@@ -246,8 +245,7 @@ inline Lookup script_exists(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// Implements SCRIPT KILL, which always fails with NOTBUSY. Instead, a limit on Lua instructions
-// stops a runaway script, at the same instruction on every node.
+// SCRIPT KILL always fails with NOTBUSY. A runaway script is stopped by a limit on Lua instructions, so that it ends at the same instruction on every node.
 inline Lookup script_kill(const ReadCall& /*call*/, resp::Writer& reply) {
   reply.error("NOTBUSY No scripts in execution right now.");
   return Lookup::kFound;

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/set.hpp - SADD, SMEMBERS, SINTER and other commands for sets.
 //
-// Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the
-// arguments, then on every replica (docs/adding-a-command.md).
+// Replies and errors are those of Redis 7.4. Each write handler is called twice: first to validate
+// the arguments, then on every replica to apply the write (docs/adding-a-command.md).
 //
 // Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_SET_HPP
@@ -133,7 +133,6 @@ inline void store_set_operation(WriteCall& call, SetOperation operation) {
   call.reply.integer(static_cast<std::int64_t>(members.size()));
 }
 
-// Removes random members and returns them.
 inline Members pop_random_members(const WriteCall& call, Collection& set, std::uint64_t count) {
   // One lookup by rank costs about as much as iterating over this many members.
   constexpr std::uint64_t kLookupCostInMembers = 32;

@@ -3,8 +3,9 @@
 //
 //   SORT jobs BY job:*->priority GET # GET job:*->name LIMIT 0 10 DESC
 //
-// A pattern names a key for each element, whose place is the star; `->` is followed by a field of a
-// hash. Replies and errors are those of Redis 7.4. ALPHA compares bytes, whatever the locale.
+// In a BY or GET pattern, `*` stands for the element and `->` selects a hash field. For the element
+// 7, "job:*->name" is the field "name" of the hash "job:7".
+// Replies and errors are those of Redis 7.4. ALPHA compares bytes and ignores the locale.
 //
 // Threads: sort_ro() may run on any thread, sort() where entries are applied.
 #ifndef SESHAT_KV_COMMANDS_SORT_HPP
@@ -131,14 +132,12 @@ inline std::vector<std::string> read_elements_to_sort(CollectionReader& in, std:
 // An element with its sort key.
 struct SortItem {
   std::string element;
-  double numeric_key = 0;  // sort key for a numeric sort
-  std::optional<std::string> alphabetic_key =
-      {};  // sort key for ALPHA; nullopt if BY finds no value
+  double numeric_key = 0;
+  std::optional<std::string> alphabetic_key = {};  // nullopt if BY finds no value
 };
 
 inline bool sorts_before(const SortQuery& query, const SortItem& a, const SortItem& b) {
-  if (query.is_alphabetic)
-    return a.alphabetic_key < b.alphabetic_key;  // a missing BY value sorts first
+  if (query.is_alphabetic) return a.alphabetic_key < b.alphabetic_key;  // nullopt sorts first
   return a.numeric_key != b.numeric_key ? a.numeric_key < b.numeric_key : a.element < b.element;
 }
 
@@ -148,8 +147,7 @@ inline bool sort_elements(CollectionReader& in, const SortQuery& query,
   std::vector<SortItem> sorted;
   sorted.reserve(elements.size());
   for (std::string& element : elements) {
-    if (!in.is_within_memory_limit())
-      return true;  // over the memory limit: the result will be discarded
+    if (!in.is_within_memory_limit()) return true;  // the result will be discarded
     SortItem item{std::move(element)};
     item.alphabetic_key = query.by_pattern ? lookup_by_pattern(in, *query.by_pattern, item.element)
                                            : std::optional(item.element);

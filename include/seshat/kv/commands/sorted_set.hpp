@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/sorted_set.hpp - ZADD, ZRANGE, ZRANK and other commands for sorted sets.
 //
-// Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the
-// arguments, then on every replica (docs/adding-a-command.md). ZUNION, ZINTER and ZDIFF are in
-// kv/commands/sorted_set_algebra.hpp.
+// Replies and errors are those of Redis 7.4. Each write handler is called twice: first to validate
+// the arguments, then on every replica to apply the write (docs/adding-a-command.md).
+// ZUNION, ZINTER and ZDIFF are in kv/commands/sorted_set_algebra.hpp.
 //
 // Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_SORTED_SET_HPP

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/commands/sorted_set_algebra.hpp - ZUNION, ZINTER, ZDIFF, and commands that store their results.
+// seshat/kv/commands/sorted_set_algebra.hpp - ZUNION, ZINTER, ZDIFF and their STORE variants.
 //
 //   ZUNION 2 a b WEIGHTS 2 1 AGGREGATE MAX WITHSCORES
 //
-// Sets are accepted, too: each member has the score 1. Replies and errors are those of Redis 7.4.
+// An input may also be a plain set, whose members all have the score 1.
+// Replies and errors are those of Redis 7.4.
 //
 // Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_SORTED_SET_ALGEBRA_HPP
@@ -109,7 +110,7 @@ inline bool parse_input_keys(Args args, std::string_view name, SetOperationQuery
   return true;
 }
 
-// ---- Sources
+// ---- Input sets
 
 // One input of ZUNION, ZINTER or ZDIFF: a set or a sorted set.
 // Both pointers are null if the key does not exist.
@@ -126,7 +127,7 @@ struct InputSet {
     if (sorted_set != nullptr) return sorted_set->score(member);
     return set != nullptr && set->find(member).found ? std::optional(1.0) : std::nullopt;
   }
-  // Calls visit_members(member, score) for each member. A large set is visited in hash order, which makes
+  // Calls visit(member, score) for each member. A large set is visited in hash order, which makes
   // it fast to look up its members in the other input sets.
   template <class Visit>
   void visit_members(Visit visit) const {

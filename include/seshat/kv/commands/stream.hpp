@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/commands/stream.hpp - XADD, XRANGE, XREAD and other commands for the entries of streams.
+// seshat/kv/commands/stream.hpp - XADD, XRANGE, XREAD and other commands for stream entries.
 //
-// Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the
-// arguments, then on every replica (docs/adding-a-command.md). The time in new ids is that of the log
-// entry, so all replicas choose the same ids.
+// Replies and errors are those of Redis 7.4. Each write handler is called twice: first to validate
+// the arguments, then on every replica to apply the write (docs/adding-a-command.md).
+// A generated id takes its time from the Raft log entry, so all replicas generate the same id.
 //
 // Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_STREAM_HPP
@@ -426,7 +426,7 @@ inline std::optional<XreadArguments> parse_xread_silently(Args args) {
 
 namespace seshat::stream_commands {
 
-// ---- For kv/commands/stream_group.hpp -----------------------------------------------------------
+// ---- Shared with kv/commands/stream_group.hpp ---------------------------------------------------
 
 using collections::Stream;
 using collections::StreamId;
@@ -517,7 +517,7 @@ inline Stream::Range entries_after(Stream& stream, const StreamId& id, std::uint
   return range;
 }
 
-// Resolves an id argument of XREAD, which may be "$" or "+", to the id after which to read.
+// Returns the id after which XREAD starts to read. `text` is an explicit id, "$" or "+".
 // On failure, writes an error reply and returns nullopt.
 inline std::optional<StreamId> resolve_start_id(std::string_view text, Stream* stream,
                                                 resp::Writer& reply) {
@@ -648,12 +648,10 @@ inline void xtrim(WriteCall& call) {
   call.reply.integer(static_cast<std::int64_t>(excess_entries));
 }
 
-// The arguments of XSETID.
 struct XsetidArguments {
   StreamId last_id;
-  std::optional<std::uint64_t>
-      entries_added;        // ENTRIESADDED: number of entries ever added to the stream
-  StreamId max_deleted_id;  // MAXDELETEDID: highest deleted id; 0-0 leaves it unchanged
+  std::optional<std::uint64_t> entries_added;  // over the stream's lifetime
+  StreamId max_deleted_id;                     // 0-0 keeps the current value
 };
 
 // Parses the arguments of XSETID. On failure, writes an error reply and returns nullopt.

@@ -1,13 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/commands/stream_deletion.hpp - XDELEX and XACKDEL: delete entries with regard to consumer groups.
+// seshat/kv/commands/stream_deletion.hpp - XDELEX and XACKDEL, which delete stream entries.
 //
-//   KEEPREF   the entry stays pending in the groups, as with XDEL
-//   DELREF    it is no longer pending in any group
-//   ACKED     it is deleted only if all groups have read and acknowledged it
+// An option says what happens to an entry that consumer groups still refer to:
+//
+//   KEEPREF   the entry is deleted, but its id stays pending in the groups, as with XDEL
+//   DELREF    the entry is deleted, and its id is removed from every group's pending list
+//   ACKED     the entry is deleted only if all groups have read and acknowledged it
 //
 // Replies and errors are those of Redis 8.2.
 //
-// Threads: where entries are applied.
+// Threads: both commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_STREAM_DELETION_HPP
 #define SESHAT_KV_COMMANDS_STREAM_DELETION_HPP
 

@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/commands/stream_group.hpp - XREADGROUP, XACK, XCLAIM and other commands for consumer groups.
+// seshat/kv/commands/stream_group.hpp - XREADGROUP, XACK, XCLAIM and other consumer group writes.
 //
-// Replies and errors are those of Redis 7.4. Functions run twice: first to check the arguments,
-// then on every replica (docs/adding-a-command.md). The times at which entries are delivered and
-// consumers are seen come from the log entry. kv/commands/stream_info.hpp has the commands that
-// only read.
+// Replies and errors are those of Redis 7.4. Each handler is called twice: first to validate the
+// arguments, then on every replica to apply the write (docs/adding-a-command.md). Delivery times
+// and last-seen times come from the Raft log entry. The read-only commands for consumer groups are
+// in kv/commands/stream_info.hpp.
 //
-// A command that delivers entries stops when its reply has 8 MB. The client gets the rest with its
-// next command, as after COUNT.
+// A command stops delivering a stream's entries once they fill 8 MB of the reply, as if COUNT had
+// been reached. The client gets the remaining entries with its next command.
 //
-// Threads: where entries are applied.
+// Threads: these commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_STREAM_GROUP_HPP
 #define SESHAT_KV_COMMANDS_STREAM_GROUP_HPP
 
@@ -412,7 +412,6 @@ class PendingEntryClaimer {
   // Returns the claimed entries, encoded for the reply.
   [[nodiscard]] BufferedArray& claimed_entries() { return claimed_entries_; }
 
-  // The outcome of an attempt to claim one stream entry.
   enum class Result : std::uint8_t { kClaimed, kSkipped, kDeleted };
   // Tries to claim entry `id`. `pending_entry` is its record in the pending entries list (PEL), if any.
   // If the entry was deleted from the stream, removes it from the PEL and returns kDeleted.
@@ -523,7 +522,7 @@ inline bool parse_xclaim_option(const WriteCall& call, std::size_t& at, XclaimAr
   return true;
 }
 
-// Implements XCLAIM. Its options begin at the first argument that is not a valid id.
+// XCLAIM's options begin at the first argument that is not a valid id.
 inline void xclaim(WriteCall& call) {
   if (call.is_validating()) return;
   ChangedStream stream(call, call.args[1]);
@@ -554,7 +553,6 @@ inline void xclaim(WriteCall& call) {
   claimer.claimed_entries().write_to(call.reply);
 }
 
-// The arguments of XAUTOCLAIM.
 struct XautoclaimArguments {
   ClaimOptions options = {};
   StreamId start_id = {};
@@ -604,7 +602,7 @@ inline std::vector<std::pair<StreamId, PendingEntry>> next_pending_batch(Consume
   return found;
 }
 
-// Implements XAUTOCLAIM. It examines at most 10 * COUNT pending entries.
+// XAUTOCLAIM examines at most 10 * COUNT pending entries.
 inline void xautoclaim(WriteCall& call) {
   constexpr std::uint64_t kAttemptsPerClaim = 10;
   constexpr std::uint64_t kBatchSize = 128;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/commands/stream_info.hpp - XPENDING and XINFO: what is in a stream and its consumer groups.
+// seshat/kv/commands/stream_info.hpp - XPENDING and XINFO: inspect streams and consumer groups.
 //
 // Replies and errors are those of Redis 7.4. Idle times are computed with the clock of the node
 // that answers.
@@ -67,8 +67,7 @@ inline std::optional<XpendingQuery> parse_xpending_query(Args args, resp::Writer
   return query;
 }
 
-// Translates the consumer numbers that pending entries store into consumer names.
-// It caches the last name, because consecutive pending entries often have the same consumer.
+// A pending entry identifies its consumer by number; this class looks up the consumer's name. It caches the last name, because consecutive pending entries often have the same consumer.
 class ConsumerNameCache {
  public:
   explicit ConsumerNameCache(ConsumerGroup& group) : group_(group) {}
@@ -80,7 +79,7 @@ class ConsumerNameCache {
 
  private:
   ConsumerGroup& group_;
-  std::uint32_t cached_consumer_number_ = 0;  // number of the cached consumer; 0: none yet
+  std::uint32_t cached_consumer_number_ = 0;  // 0: nothing is cached yet
   std::string cached_name_;
 };
 

@@ -1,10 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/string.hpp - GET, SET, INCR, LCS and other commands for strings.
 //
-// Replies and errors are those of Redis 7.4; IFEQ, IFNE, DELEX and MSETEX are those of Redis 8.4, and
-// DELIFEQ is that of Valkey 9.
-// Functions that write run twice: first to check the arguments, then on every replica
-// (docs/adding-a-command.md).
+// Replies and errors are those of Redis 7.4. IFEQ, IFNE, DELEX and MSETEX follow Redis 8.4, and
+// DELIFEQ follows Valkey 9. Each write handler is called twice: first to validate the arguments,
+// then on every replica to apply the write (docs/adding-a-command.md).
 //
 // Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_STRING_HPP
@@ -46,7 +45,7 @@ class CommonSubsequence {
     std::size_t size;
   };
   // Returns whether the strings are short enough to compute their LCS.
-  // The dynamic-programming table may have up to 32 MB, which takes a few milliseconds to fill.
+  // The dynamic-programming table is limited to 32 MB, which takes a few milliseconds to fill.
   [[nodiscard]] static bool fits_size_limit(std::string_view first, std::string_view second) {
     // Limit on the product of the two lengths. Redis has the same limit: its table has 4 bytes per
     // cell and may take 512 MB.
@@ -127,7 +126,6 @@ class CommonSubsequence {
  private:
   using Word = std::uint64_t;
   static constexpr std::size_t kWordBits = 64;
-  // The size limit of the dynamic programming table of LCS.
   static constexpr std::size_t kMaxTableBytes = 32U << 20;
   // An LCS whose table is at most this large counts as quick to compute.
   static constexpr std::size_t kMaxQuickTableBytes = 512U << 10;
@@ -143,7 +141,7 @@ class CommonSubsequence {
 
   const std::string_view first_text_;
   const std::string_view second_text_;
-  const std::size_t words_per_row_;  // number of 64-bit words in each row of the LCS table
+  const std::size_t words_per_row_;
   std::vector<Word> table_;
   std::size_t lcs_length_ = 0;
 };
@@ -163,7 +161,7 @@ using arguments::reply_if_not_string;
 struct SetOptions {
   bool nx = false;
   bool xx = false;
-  bool returns_old_value = false;  // GET: reply with the old value
+  bool returns_old_value = false;  // GET
   bool keep_ttl = false;
   bool persist = false;
   std::optional<std::string_view> if_equal;      // IFEQ: the old value must equal this string

@@ -1,16 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/commands/string_calls.hpp - how commands read and change strings, which may have pages.
+// seshat/kv/commands/string_calls.hpp - how commands read and change strings.
 //
-//   read a part     answer_from_string(call, reply, [&](String* text) { ... });       null: there is none
+// A large string may be stored in chunks, called pages. These helpers hide that from a command.
+//
+//   read a part     answer_from_string(call, reply, [&](String* text) { ... });   null: no such key
 //   read all        visit_string_values(call, keys, visit), or Keyspace::get_string()
 //   change a part   ChangedString text(call);
-//                   if (text.is_refused()) return;                                    it has another type
+//                   if (text.is_refused()) return;                                wrong type
 //                   text->write(offset, bytes);
 //                   text.save();
 //
-// Guarantees: A reply comes from one state of all keys that a command reads. If one of them changes while
-//             its pages are read, the result is kNotInMemory, and the command runs again (DiskReadKind).
-// Threads:    reads may run wherever their map allows it, writes where entries are applied.
+// Guarantees: A command sees all its keys at one point in time. If a key changes while its pages
+//             are being read, the result is kNotInMemory and the command runs again (DiskReadKind).
+// Threads:    reads may run on any thread that may use `call.map`; writes run where log entries
+//             are applied.
 #ifndef SESHAT_KV_COMMANDS_STRING_CALLS_HPP
 #define SESHAT_KV_COMMANDS_STRING_CALLS_HPP
 
@@ -99,8 +102,7 @@ template <class Answer>
 // stored in pages is assembled first, and passed as a plain string.
 template <class Visit>
 [[nodiscard]] Lookup visit_string_values(const ReadCall& call, Args keys, Visit visit) {
-  // No pages can be read during get_all(). So from the first paged string on, the callback only
-  // records the version of each key, and the loop below reads the values.
+  // Pages can't be read during get_all(). Once the callback meets a paged string, it only records the version of that key and of all later keys. The loop below then reads their values.
   std::size_t next = 0;
   std::vector<std::optional<Index>> versions;  // each key's mod_index; nullopt: the key is absent
   Lookup lookup = call.get_all(keys, [&](const StoredValue* value) -> bool {
@@ -157,8 +159,7 @@ class ChangedString {
     const std::uint64_t min_written_bytes =
         keys_.written_bytes() + string_->size() - original_size_bytes_;
     const std::string data = string_->save(keys_.rows());
-    // Charge all growth of the string to the entry's memory limit. Pages of zeros are not stored,
-    // but backups contain them, so one script must not be able to create terabytes of zeros.
+    // Pages of zeros take no storage, but they do take space in backups. To keep one script from creating terabytes of zeros, charge all growth of the string to the log entry's memory limit.
     if (string_->is_paged())
       keys_.count_written_bytes(min_written_bytes -
                                 std::min(min_written_bytes, keys_.written_bytes()));

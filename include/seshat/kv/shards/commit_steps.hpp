@@ -1,21 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/commit_steps.hpp - applies the log entries of a two-phase commit (node/coordinator.hpp).
+// seshat/kv/shards/commit_steps.hpp - applies the log entries of a two-phase commit.
 //
-//   participant   kPrepare   checks WATCH, tries its commands without keeping their changes, and
-//                            locks their keys
+// One shard, the transaction's home, stores the commit decision. The transaction's other shards are
+// its participants. node/coordinator.hpp proposes these steps:
+//
+//   participant   kPrepare   checks WATCH, does a dry run of its commands, and locks their keys
 //   home          kCommit    runs its commands, and stores the decision
 //   participant   kFinish    runs its commands, unless the transaction was aborted, and unlocks
-//   home          kForget    all participants have finished
+//   home          kForget    deletes the decision, after all participants have finished
 //
-//   home          kAbort     replies 1 if the transaction is committed; otherwise it never will be
+//   home          kAbort     replies 1 if the transaction has committed; else aborts it, replying 0
 //
-// kFinish runs with the time, the cluster version and the random numbers of kPrepare, on keys that
-// could not change. So it has the replies that kPrepare has returned, and stays within the limits.
+// kFinish reuses the time, cluster version and random numbers of kPrepare, and the keys were locked
+// in between. So the commands give the same replies as in the dry run, and stay within the limits.
 //
 // Invariants:
 // 1. No two prepared transactions have conflicting locks.
-// 2. After kAbort has replied 0, no kCommit of that transaction succeeds (Guard::max_aborted_stamp).
-// 3. A part runs at most once, because kFinish removes it.
+// 2. After kAbort has replied 0, no kCommit of that transaction succeeds
+//    (ShardAccessState::max_aborted_stamp).
+// 3. A participant applies its commands at most once, because kFinish deletes the stored commands.
 //
 // Threads: the thread that applies entries.
 #ifndef SESHAT_KV_SHARDS_COMMIT_STEPS_HPP
@@ -55,7 +58,6 @@ class DryRunBatch final : public Batch {
     changes_[std::string(key)].emplace(value);
   }
   void erase(std::string_view key) override { changes_[std::string(key)].reset(); }
-  // Discards all changes of this batch.
   void roll_back() override { changes_.clear(); }
 
   [[nodiscard]] auto take_changes() { return std::exchange(changes_, {}); }
@@ -67,7 +69,7 @@ class DryRunBatch final : public Batch {
 
 // Applies one log entry of a two-phase commit.
 struct CommitStepApplier {
-  // The maximum number of prepared transactions. The number is limited because every log entry is
+  // This limit exists because every log entry is
   // checked against the locks of all prepared transactions.
   static constexpr std::size_t kMaxPreparedTransactions = 1024;
 
@@ -224,9 +226,7 @@ struct CommitStepApplier {
     return Outcome{};
   }
 
-  // Executes a prepared transaction after its commit. The limits are higher than in the prepare
-  // phase, because the transaction must not fail now, and may have to store scripts again that were
-  // deleted in between.
+  // Executes a prepared transaction after its commit. The transaction must not fail now, but it may need more work than in the prepare phase, to store scripts that were deleted in between. Its limits are therefore raised.
   [[nodiscard]] Result<Outcome> run_prepared_transaction(TransactionId id) {
     constexpr std::uint64_t kBudgetMultiplier = 64;
     std::string bytes;

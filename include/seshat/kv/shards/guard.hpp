@@ -1,18 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/guard.hpp - which keys a shard may use now: those that it owns, unless they are locked.
+// seshat/kv/shards/guard.hpp - checks that a shard owns a request's keys and that none is locked.
 //
-//   a log entry, or a read ──> its ReadWriteSet ──> Guard ──┬─> kAllowed:  it runs
-//                                                        ├─> kWait:  locked, or closed for a move
-//                                                        └─> kMoved: it must be routed again
+//   a log entry or a read ──> its ReadWriteSet ──> ShardAccessState
+//                                                    ├─> kAllowed: the request runs
+//                                                    ├─> kWait:    a lock or a move blocks a key
+//                                                    └─> kMoved:   the request must be routed again
 //
-// Only the shard's own log changes its guard. So a stale map costs a retry, never a wrong answer.
+// Only the shard's own log changes its ShardAccessState. A request that was routed by a stale shard
+// map is therefore detected and retried, and never gets a wrong answer.
 //
+//   row key (hex)      value
 //   7a                 Ownership (format/shard_steps.hpp)
-//   7b  stamp origin   TransactionRow: a prepared transaction, or a decision
-//   7c                 Guard::max_aborted_stamp and last_refused_index, 8 bytes each
+//   7b  stamp origin   TransactionRow: a prepared transaction, or a commit decision
+//   7c                 max_aborted_stamp, then the array last_refused_index; 8 bytes per number
 //
-// Cost:    while can_skip_key_checks(), nobody computes a ReadWriteSet.
-// Threads: a Guard does not change once it is shared. See PublishedAccessState for the rest.
+// Cost:    no ReadWriteSet is computed while can_skip_key_checks() is true.
+// Threads: a ShardAccessState is immutable once PublishedAccessState shares it between threads.
 #ifndef SESHAT_KV_SHARDS_GUARD_HPP
 #define SESHAT_KV_SHARDS_GUARD_HPP
 
@@ -35,7 +38,7 @@ namespace seshat {
 inline constexpr std::string_view kOwnershipKey = "\x7a";
 // The first key byte of the rows that store multi-shard transactions.
 inline constexpr char kTransactionPrefix = '\x7b';
-// The key of the row that stores Guard::max_aborted_stamp and Guard::last_refused_index.
+// The key of the row that stores `max_aborted_stamp` and `last_refused_index`.
 inline constexpr std::string_view kRefusalStateKey = "\x7c";
 
 [[nodiscard]] inline std::string transaction_row_key(TransactionId id) {
@@ -90,7 +93,6 @@ struct OpenTransaction {
   CommitStep step;
   // The log index of `step`.
   Index index;
-  // The keys that the transaction locks.
   ReadWriteSet locks;
 };
 
@@ -166,10 +168,10 @@ struct ShardAccessState {
   }
 };
 
-// Passes a shard's Guard (its key locks and ownership) from the thread that applies entries to
+// Passes a ShardAccessState from the thread that applies entries to
 // readers. A reader calls current() before it reads rows, and checks afterwards whether its keys
 // were locked or moved in between. The writer announces a change before the changed rows become
-// visible, and publishes the new Guard afterwards.
+// visible, and publishes the new state afterwards.
 class PublishedAccessState {
  public:
   // ---- Called on the event loop
@@ -197,7 +199,7 @@ class PublishedAccessState {
   void announce_ownership_change(std::uint64_t version) {
     last_move_version_ = last_change_version_ = version;
   }
-  // Tells readers that the Guard with this `version` will change the locks on the keys in `locks`.
+  // Tells readers that the state with this `version` will change the locks on the keys in `locks`.
   void announce_locks(const ReadWriteSet& locks, std::uint64_t version) {
     for (const ReadWriteSet::LockId key : locks.keys)
       last_lock_versions_[key.unit % last_lock_versions_.size()] = version;
@@ -212,7 +214,7 @@ class PublishedAccessState {
   }
 
  private:
-  // Replaces the event loop's Guard with the most recently published one.
+  // Replaces the event loop's state with the most recently published one.
   void load_published_state() const {
     const std::lock_guard lock(mutex_);
     current_state_ = published_state_;
@@ -221,11 +223,11 @@ class PublishedAccessState {
   mutable std::shared_ptr<const ShardAccessState> current_state_ =
       std::make_shared<const ShardAccessState>();
   std::atomic<std::uint64_t> published_version_{0};
-  // The version of the Guard in which key locks or key ownership last changed.
+  // The state version at which key locks or key ownership last changed.
   std::atomic<std::uint64_t> last_change_version_{0};
-  // The Guard version at which the shard's key ownership last changed.
+  // The state version at which the shard's key ownership last changed.
   std::atomic<std::uint64_t> last_move_version_{0};
-  // For each bucket of slots and databases, the Guard version that last locked one of its keys.
+  // For each bucket of slots and databases, the state version that last locked one of its keys.
   std::array<std::atomic<std::uint64_t>, 1024> last_lock_versions_{};
   mutable std::mutex mutex_;  // protects `published_state_`
   std::shared_ptr<const ShardAccessState> published_state_;

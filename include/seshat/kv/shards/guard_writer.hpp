@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/guard_writer.hpp - changes the guard of a shard, together with its rows.
+// seshat/kv/shards/guard_writer.hpp - updates and stores a shard's key locks and key ownership.
 //
 // Threads: the thread that applies entries, except published_state().
 #ifndef SESHAT_KV_SHARDS_GUARD_WRITER_HPP
@@ -15,7 +15,7 @@
 
 namespace seshat {
 
-// Changes a shard's Guard (its key locks and ownership), both in memory and in the stored rows.
+// Changes a ShardAccessState, both in memory and in the stored rows.
 class AccessStateWriter {
  public:
   [[nodiscard]] const ShardAccessState* operator->() const { return state_.get(); }
@@ -41,7 +41,7 @@ class AccessStateWriter {
   }
 
   // ---- Batches
-  // Begins a batch of log entries. undo_batch() restores the Guard to its state at this call.
+  // Begins a batch of log entries. undo_batch() restores the state as of this call.
   void begin_batch() { state_before_batch_.reset(); }
   // Restores the key locks and key ownership from before the current batch.
   void undo_batch() {
@@ -103,8 +103,8 @@ class AccessStateWriter {
   }
 
  private:
-  // Returns the Guard for modification. The first call in a batch makes a copy, because readers may
-  // still hold the old Guard.
+  // Returns the state for modification. The first call in a batch makes a copy, because readers may
+  // still hold the old state.
   [[nodiscard]] ShardAccessState& mutable_state() {
     if (!state_before_batch_) {
       const auto copy = std::make_shared<ShardAccessState>(*state_);
@@ -159,11 +159,11 @@ class AccessStateWriter {
   }
 
   std::shared_ptr<const ShardAccessState> state_ = std::make_shared<const ShardAccessState>();
-  // The Guard that undo_batch() restores; null if this batch has not changed the Guard.
+  // The state that undo_batch() restores; null if this batch has changed nothing.
   std::shared_ptr<const ShardAccessState> state_before_batch_;
-  // This batch's modifiable copy of the Guard, which readers can't see until publish().
+  // This batch's modifiable copy of the state. Readers can't see the copy until publish().
   ShardAccessState* unpublished_state_ = nullptr;
-  // The last version number that was given to a Guard.
+  // The last version number that was given to a ShardAccessState.
   std::uint64_t version_ = 0;
   PublishedAccessState published_state_;
 };

@@ -1,19 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/move_steps.hpp - applies the log entries of a move (node/move_sender.hpp).
+// seshat/kv/shards/move_steps.hpp - applies the log entries that move keys between shards.
 //
-//   source   kSend      [kClose  kReopen]...  kClose                 kFinish  kRelease  [kPurge... kPurged]
-//   target   kReceive   kRows...                    kRows kComplete  kFinish
-//                                                                  ^ the map decides
+//   source  kSend  [kClose kReopen]...  kClose          kFinish  kRelease  [kPurge... kPurged]
+//   target  kReceive  kRows...          kRows kComplete kFinish
+//                                                      ^ the shard map commits or cancels the move
 //
-// After a cancelled move, the target purges instead. Every step may be repeated, or come late.
+// kClose blocks access to the moving keys. kPurge deletes the rows that a move leaves behind: in
+// the source, or in the target if the move was cancelled. Any step may arrive twice or late.
+// node/move_sender.hpp describes the whole move.
 //
 // Invariants:
-// 1. A shard is in one move at a time, and the numbers of its moves rise.
-// 2. Keys are closed only while the shard awaits the decision, and never while they are locked.
-// 3. Only kFinish changes who serves a key.
+// 1. A shard takes part in one move at a time, and each move has a higher number than the last.
+// 2. Keys are closed only while their move is undecided, and never while they are locked.
+// 3. Only kFinish changes which shard serves a key.
 //
-// Outcomes: kOk: done, now or earlier. kNone: this move can't succeed. kRetry: not now. kFinish
-//           replies the counts, and says what is left of the old rows.
+// Outcomes: kOk:    the step was applied, now or earlier.
+//           kNone:  the move can't succeed.
+//           kRetry: the step must be sent again later.
+//           kFinish returns the counts of moved keys, and whether rows remain to be deleted.
 // Threads:  the thread that applies entries.
 #ifndef SESHAT_KV_SHARDS_MOVE_STEPS_HPP
 #define SESHAT_KV_SHARDS_MOVE_STEPS_HPP
@@ -58,7 +62,6 @@ class MoveStepApplier {
   using Kind = MoveStep::Kind;
   using Role = Ownership::Role;
   using UnownedRows = Outcome::UnownedRowsState;
-  // The outcomes of a successful and of a failed step.
   static constexpr Outcome::Kind kStepDone = Outcome::Kind::kOk;
   // The outcome of a move step that is refused, for example because it is out of sequence.
   static constexpr Outcome::Kind kStepRefused = Outcome::Kind::kNone;
@@ -108,8 +111,8 @@ class MoveStepApplier {
     if (step.is_new_shard) erase_scripts_and_functions();
     return kStepDone;
   }
-  // Returns a hash of the ids that the moving databases have in row keys. FLUSHDB and FLUSHALL
-  // assign new ids, and so change the hash.
+  // Returns a hash of the moving databases' internal numbers. FLUSHDB and FLUSHALL
+  // assign new numbers, and so change the hash.
   [[nodiscard]] std::uint64_t database_numbers_hash() const {
     std::uint64_t hash = 0;
     for (const auto& [number, database] : databases_of(ownership_.keys, state_))
@@ -138,7 +141,7 @@ class MoveStepApplier {
     return found != ownership_.counts.end() ? *found
                                             : ownership_.counts.emplace_back(KeyCount{database});
   }
-  // Writes or erases a row that the source shard has sent. Row keys get this shard's database id.
+  // Writes or erases a row that the source shard has sent. The database number in the row key is replaced by this shard's number for that database.
   void receive_row(MovedRow& row) {
     const std::uint32_t number = state_.databases.storage_number(row.database);
     if (const std::optional<ValueRowKeyParts> place = parse_value_row_key(row.key)) {
@@ -156,7 +159,7 @@ class MoveStepApplier {
     row.value ? rows_.put(row.key, *row.value) : rows_.erase(row.key);
   }
   // Stores or deletes the main row of a key that is moving to this shard. `number` is this shard's
-  // internal id of the key's database.
+  // internal number for the key's database.
   void receive_value_row(const std::string& key, const MovedRow& row, std::uint32_t number) {
     KeyCount& count = moved_key_count_for(row.database);
     StoredValue value;

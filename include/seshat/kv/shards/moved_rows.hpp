@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/moved_rows.hpp - the rows of keys that move: how they are found, recorded and sent.
+// seshat/kv/shards/moved_rows.hpp - finds the rows to send when keys move to another shard.
 //
-//   MovedRowScanner      the rows that exist: values, then their pages, and the marks of at_commit
-//   LuaCodeScanner     scripts and functions, which the source keeps, too
-//   ChangeRecorder  the rows that entries change during the move
+//   MovedRowScanner   reads the existing rows: values, their pages, and outbox progress rows
+//   LuaCodeScanner    reads scripts and functions; these are copied, so the source keeps them
+//   ChangeRecorder    records the rows that log entries change during the move
 //
-// The pages of a collection are found through its key, because after RENAME they have another slot.
-// Rows of the expiry index are not sent; the target makes its own.
+// After RENAME, a collection's pages are still stored under the slot of the old name. So the
+// scanner finds pages through their key, not by slot. Rows of the expiry index are not sent,
+// because the target shard rebuilds them.
 //
 // Threads: one at a time, except where ChangeRecorder says otherwise.
 #ifndef SESHAT_KV_SHARDS_MOVED_ROWS_HPP
@@ -35,7 +36,7 @@ struct MovedRow {
   std::string key;
   std::optional<std::string> value = {};  // nullopt: the row was erased
   // The row's database, as passed to SELECT. If the row stores a Lua script, this field holds the
-  // script's ScriptStore::Source instead.
+  // script's ScriptStore::Origin instead.
   std::uint32_t database = 0;
 
   [[nodiscard]] std::size_t size_bytes() const {
@@ -234,7 +235,6 @@ class MovedRowScanner {
   std::set<std::string> renamed_collections_;
   // How many more bytes the current read() may process.
   std::int64_t read_budget_bytes_ = 0;
-  // The shard's applied index at the time of the last read.
   Index last_read_index_;
   bool was_flushed_ = false;
 };
@@ -272,8 +272,7 @@ class PurgeScanner {
 
  private:
   MovedRowScanner scanner_;
-  MovedRows
-      deferred_key_rows_;  // main rows of keys, held back until read() has returned the keys' pages
+  MovedRows deferred_key_rows_;  // held back until read() has returned the keys' pages
 };
 
 // Reads the stored scripts and functions, to send them to another shard. Each pass returns the
@@ -334,7 +333,6 @@ class LuaCodeScanner {
   std::set<std::pair<std::string, std::uint32_t>> sent_rows_;
   // Whether the current pass has already filled `remaining_rows_`.
   bool has_listed_rows_ = false;
-  // Whether all reads have succeeded so far.
   bool all_reads_ok_ = true;
 };
 
@@ -349,8 +347,7 @@ class ChangeRecorder final : public Batch, public KeyObserver {
     // The changed rows, sorted by row key. This order puts a collection's page before the row that
     // schedules the page's deletion.
     std::map<std::string, MovedRow> rows;
-    std::deque<std::string>
-        renamed_collections;  // for each renamed collection, the key prefix of its pages
+    std::deque<std::string> renamed_collections;  // the row key prefixes of their pages
   };
 
   // ---- Called on the event loop
@@ -461,7 +458,7 @@ class ChangeRecorder final : public Batch, public KeyObserver {
 
   // The state of the batch that is being applied
   Batch* batch_ = nullptr;
-  // The id of the key move for which this batch's changes are recorded.
+  // The number of the key move for which this batch's changes are recorded.
   std::uint64_t batch_move_number_ = 0;
   // The slots and databases that are moving to another shard.
   KeySet moving_keys_;
@@ -477,7 +474,7 @@ class ChangeRecorder final : public Batch, public KeyObserver {
   bool has_dropped_rows_ = false;
 
   std::mutex mutex_;  // held while the members below change
-  // The id of the key move whose changes are being recorded; 0: none.
+  // The number of the key move whose changes are being recorded; 0: none.
   std::atomic<std::uint64_t> move_number_{0};
   // The approximate memory usage of `published_changes_`.
   std::atomic<std::size_t> size_bytes_{0};

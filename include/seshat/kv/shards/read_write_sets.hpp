@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/read_write_sets.hpp - which keys a command or a log entry uses, for kv/shards/guard.hpp.
+// seshat/kv/shards/read_write_sets.hpp - computes which keys a command or a log entry uses.
+//
+// kv/shards/guard.hpp checks the result against the shard's key locks and key ownership.
 //
 // Threads: any.
 #ifndef SESHAT_KV_SHARDS_READ_WRITE_SETS_HPP

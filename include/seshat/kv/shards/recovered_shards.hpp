@@ -1,15 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/recovered_shards.hpp - makes the shards of one surviving node agree with each other.
+// seshat/kv/shards/recovered_shards.hpp - reconciles the shards of a surviving node in a recovery.
 //
-// Each shard has stopped at its own point, which may be before or after that of the map. So keys
-// can be in two shards or in none, and a transaction can be decided in one shard and open in
-// another.
+// On this node, the logs of the shards and of the shard map may end at different points in time. A
+// moved key can therefore be in two shards or in none, and a transaction can be decided in one
+// shard but still open in another.
 //
-//   1. load_and_replay_shard()                   applies the whole log of a shard, in memory
-//   2. resolve_transactions()  commits what any shard knows as committed, and aborts the rest
-//   3. assign_keys()           gives each slot and database to the shard with its newest complete copy
+//   1. load_and_replay_shard()  applies the whole log of a shard, in memory
+//   2. resolve_transactions()   commits a transaction if any shard saw it commit; aborts the rest
+//   3. assign_keys()            gives each slot and database to the shard that has its newest
+//                               complete copy
 //
-// Threads: one owner; it blocks on the disk.
+// Threads: one thread makes all calls; they block on disk reads.
 #ifndef SESHAT_KV_SHARDS_RECOVERED_SHARDS_HPP
 #define SESHAT_KV_SHARDS_RECOVERED_SHARDS_HPP
 
@@ -92,8 +93,7 @@ class ShardReconciler {
     bool is_committed = false;
     std::uint64_t time_ms = 0;
     std::set<GroupId> shards;  // the shards that take part in the transaction
-    // The shards whose part of the transaction has survived. If a part writes, the map's value
-    // holds the first key of the part's commands.
+    // The shards whose part of the transaction has survived. Each shard maps to the first Redis key of its part, or to an empty list if the part only reads.
     std::map<GroupId, std::vector<std::string>> surviving_parts;
     std::set<GroupId> finished_shards;
   };
@@ -119,7 +119,7 @@ class ShardReconciler {
 
   ShardMap& shard_map_;
   RecoveryPlan& plan_;
-  const RoutingTable routing_before_recovery_{shard_map_};  // the routing before the recovery
+  const RoutingTable routing_before_recovery_{shard_map_};
   std::map<GroupId, Shard> shards_;
   std::map<TransactionId, Transaction> transactions_;
 };

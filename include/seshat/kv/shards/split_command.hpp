@@ -4,7 +4,7 @@
 //   MGET a b c ──> shard 2: MGET a c ──> 1 3 ──┐
 //              └─> shard 5: MGET b ────> 2 ────┴──> 1 2 3
 //
-// The table of commands says how (Reach and Merge in kv/command.hpp).
+// A command's AccessScope and ReplyMergePolicy (kv/command.hpp) say how to split and merge.
 //
 // Threads: none inside.
 #ifndef SESHAT_KV_SHARDS_SPLIT_COMMAND_HPP

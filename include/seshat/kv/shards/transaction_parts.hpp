@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/transaction_parts.hpp - divides an operation among the shards of its keys, and merges their replies.
+// seshat/kv/shards/transaction_parts.hpp - splits a transaction by shard, and merges the replies.
 //
 //   MULTI  INCR a  MSET b 1 c 2  EXEC  ──>  shard 2:  INCR a  MSET c 2
 //                                           shard 5:  MSET b 1
@@ -96,7 +96,6 @@ class SplitTransaction {
     }
   }
 
-  // Each shard's share of the transaction's commands and watched keys.
   std::map<GroupId, ShardPart> parts_by_shard_;
   std::vector<SplitCommand> commands_;
   // Whether the command goes to every data group, instead of being split by its keys.

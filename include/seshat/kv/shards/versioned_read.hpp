@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/versioned_read.hpp - reads keys together with a version that changes when one of them does.
+// seshat/kv/shards/versioned_read.hpp - reads keys along with a version, to detect changes.
 //
 //   seshat.versioned MGET a b ──> [version, the reply of MGET]
 //   seshat.versioned ""   a b ──> [version]
 //
-// Clients can't send this command; server/requests/multi_shard.hpp uses it. The version is 0 if a key
-// is absent, and the shard does not record removals yet (kv/keyspace.hpp).
+// The version changes whenever one of the keys does. Version 0 means that changes can't be
+// detected, because a key is absent and the shard does not record removals yet (kv/keyspace.hpp).
+// Clients can't send this command; server/requests/multi_shard.hpp uses it internally.
 //
-// Threads: wherever the map allows it.
+// Threads: any thread that may use `call.map`.
 #ifndef SESHAT_KV_SHARDS_VERSIONED_READ_HPP
 #define SESHAT_KV_SHARDS_VERSIONED_READ_HPP
 
@@ -49,8 +50,7 @@ namespace seshat::versioned_read {
   return Lookup::kFound;
 }
 
-// Executes SESHAT.VERSIONED. Replies with an array: the result of compute_keys_version() and, if the
-// wrapped command reads each key independently (MGET), that command's reply.
+// Executes SESHAT.VERSIONED. The reply is an array that starts with the version. If the wrapped command reads each key independently, as MGET does, its reply follows the version.
 inline Lookup read_with_version(const ReadCall& call, resp::Writer& reply) {
   std::uint64_t version = 0;
   if (const Lookup lookup = compute_keys_version(call, version); lookup != Lookup::kFound)

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/acl.hpp - ACL: users, and what they may do.
 //
-//   ACL SETUSER, DELUSER ──> prepare_user_change(): no passwords ──> Executor ──> log entry
+//   ACL SETUSER, DELUSER ──> prepare_user_change() hashes passwords ──> Executor ──> log entry
 //   all others           ──> answered from the Users of this node
 //
 // Replies and errors are those of Redis 7.4. Users belong to the whole cluster (kv/users.hpp).
-// ACL LOG is about the clients of this node.
+// ACL LOG covers only the clients of this node.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_ACL_HPP
@@ -286,8 +286,7 @@ inline std::string_view denial_reason_name(DenialReason denial) {
   return denial == DenialReason::kKey ? "key" : "channel";
 }
 
-// Adds a denied request to ACL LOG. `context` says where the command ran, such as "lua". An empty
-// `context` is derived from the session.
+// Adds a denied request to ACL LOG. `context` says where the command ran, such as "lua". If `context` is empty, the session's state determines it.
 inline void log_denial(ServerControl& server, const Session& session, const AclCheckResult& verdict,
                        const Command& command, Args args, std::string_view context = {}) {
   const std::string_view object =
@@ -296,8 +295,7 @@ inline void log_denial(ServerControl& server, const Session& session, const AclC
                                   session.user, context);
 }
 
-// Adds an entry to ACL LOG if a script failed for lack of permission. The entry names the command
-// that started the script, because only the replicas that ran it know which call was denied.
+// Adds an entry to ACL LOG if a script failed for lack of permission. Only the replicas that ran the script know which call was denied. So the entry names the command that started the script, such as EVAL.
 inline void log_script_denial(ServerControl& server, const Session& session, const Command& command,
                               std::string_view error) {
   const DenialReason denial = script_commands::denial_from_error(error);

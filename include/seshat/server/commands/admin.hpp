@@ -3,13 +3,13 @@
 //
 //   MEMBERS, STATUS                              answered from what this node knows
 //   LEAVE, PROMOTE, TRANSFER-LEADER, SNAPSHOT    arguments ──> AdminRequest ──> the cluster
-//                                                CallReply ──> +OK, or an error: what to do
+//                                                CallReply ──> +OK, or an error with advice
 //   BACKUP                                       server/requests/backup.hpp
-//   TRACE NEXT     the next request of this connection is traced; returns the id. If that is MULTI,
-//                  the trace is that of EXEC
-//   TRACE GET 17   this trace; an empty list while other nodes still work on the request; null if
-//                  there is none
-//   TRACE GET      the latest traces, also of samples and slow requests
+//   TRACE NEXT     traces this connection's next request, and returns the trace id. If that request
+//                  is MULTI, the EXEC is traced.
+//   TRACE GET 17   returns trace 17, or null if there is none. Returns an empty list while other
+//                  nodes still work on the request.
+//   TRACE GET      returns the latest traces, including those of sampled and slow requests.
 //
 // Every node accepts these commands. While no password is set, changes are accepted only from
 // clients on the node's own machine: see admin_access_error().
@@ -82,8 +82,7 @@ inline void members(const LocalCall& call) {
     reply.field("incarnation", to_padded_hex(member.info.incarnation));
     reply.field("joined-at-ms", member.info.joined_at_ms);
     reply.field("max-record-version", member.info.max_record_version);
-    // Despite its name, this field holds the capability bits. Clients know the name from release
-    // 1.0.
+    // Despite its name, this field holds the capability bits. The name is kept for compatibility with release 1.0.
     reply.field("max-operation-version", member.info.capabilities);
     detail::write_boolean_field(reply, "connected", member.connected);
     detail::write_boolean_field(reply, "self", member.is_self);
@@ -338,8 +337,7 @@ inline std::optional<std::string> parse_node_request(Args args, AdminAction acti
 
 }  // namespace detail
 
-// Each function in this section parses the SESHAT.* command of the same name into `request`, and
-// returns an error text, or nullopt on success.
+// Each function below parses one command, such as SESHAT.LEAVE, into `request`. It returns an error text, or nullopt on success.
 inline std::optional<std::string> parse_leave(Args args, AdminRequest& request) {
   return detail::parse_node_request(args, AdminAction::kLeave, true, request);
 }
@@ -348,7 +346,6 @@ inline std::optional<std::string> parse_promote(Args args, AdminRequest& request
   return detail::parse_node_request(args, AdminAction::kPromote, true, request);
 }
 
-// Parses SESHAT.TRANSFER-LEADER into `request`. Returns an error text if the arguments are invalid.
 inline std::optional<std::string> parse_transfer_leader(Args args, AdminRequest& request) {
   if (args.size() == 2)
     return detail::parse_node_request(args, AdminAction::kTransferLeader, false, request);
@@ -359,7 +356,6 @@ inline std::optional<std::string> parse_transfer_leader(Args args, AdminRequest&
   return detail::parse_node_request(args.first(2), AdminAction::kPreferLeader, false, request);
 }
 
-// Parses the arguments of SESHAT.RESHARD into `request`. Returns an error text, or nullopt.
 inline std::optional<std::string> parse_reshard(Args args, AdminRequest& request) {
   request.action = args.size() == 2 && equals_ignoring_case(args[1], "cancel")
                        ? AdminAction::kCancelMoves
@@ -375,7 +371,6 @@ inline std::optional<std::string> parse_reshard(Args args, AdminRequest& request
   return std::nullopt;
 }
 
-// Parses the arguments of SESHAT.MOVE into `request`. Returns an error text if they are invalid.
 inline std::optional<std::string> parse_move(Args args, AdminRequest& request) {
   request.action = AdminAction::kMove;
   request.force = args.size() == 5 && equals_ignoring_case(args[4], "force");
@@ -400,13 +395,11 @@ inline std::optional<std::string> parse_move(Args args, AdminRequest& request) {
                            ": must be a number from 0 to 1023";
 }
 
-// Fills `request` for SESHAT.COMPACT. It never returns an error.
 inline std::optional<std::string> parse_compact(Args, AdminRequest& request) {
   request.action = AdminAction::kCompact;
   return std::nullopt;
 }
 
-// Builds the admin request to take a snapshot.
 inline std::optional<std::string> parse_snapshot(Args, AdminRequest& request) {
   request.action = AdminAction::kSnapshot;
   return std::nullopt;
@@ -414,10 +407,12 @@ inline std::optional<std::string> parse_snapshot(Args, AdminRequest& request) {
 
 // ---- BACKUP -------------------------------------------------------------------------------------
 
-// The subcommands of SESHAT.BACKUP. BEGIN replies with a map that describes the backup. READ
-// replies with the next records as one string (docs/backup.md), or with an empty string at the end.
-// END, or closing the connection, ends the backup early. After USERS, the records include the ACL
-// users. DONE tells the cluster that the client has stored a complete backup.
+// The subcommands of SESHAT.BACKUP:
+//   BEGIN  replies with a map that describes the backup.
+//   USERS  adds the ACL users to the records.
+//   READ   replies with the next records as one string (docs/backup.md), or with "" at the end.
+//   DONE   tells the cluster that the client has stored a complete backup.
+//   END    ends the backup early. Closing the connection does the same.
 enum class BackupSubcommand : std::uint8_t { kBegin, kUsers, kRead, kDone, kEnd };
 
 // Parses the subcommand of SESHAT.BACKUP. Returns nullopt if it is invalid.

@@ -255,7 +255,7 @@ inline void unblock(const LocalCall& call) {
   call.reply().integer(was_waiting ? 1 : 0);
 }
 
-// ---- ID, INFO, GETNAME and others: the own connection -------------------------------------------
+// ---- ID, INFO, GETNAME and others: the caller's connection --------------------------------------
 
 inline void id(const LocalCall& call) { call.reply().integer(call.session.id); }
 
@@ -301,12 +301,10 @@ inline void set_info(const LocalCall& call) {
 namespace detail {
 
 struct TrackingOptions {
-  std::uint64_t redirect_client_id =
-      0;  // id of the client that receives the invalidations; 0: no REDIRECT
+  std::uint64_t redirect_client_id = 0;  // receives the invalidations; 0: no REDIRECT
   bool has_broadcast = false;
   bool has_opt_in = false;
   bool has_opt_out = false;
-  // Whether the NOLOOP option was given.
   bool has_no_loop = false;
   std::vector<std::string_view> prefixes;
 

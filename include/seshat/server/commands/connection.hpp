@@ -163,8 +163,7 @@ inline void auth(const LocalCall& call) {
 // Redis has no such limit.
 inline constexpr std::size_t kMaxNameSizeBytes = 1024;
 
-// Validates a client or library name. Returns an error text, or "" if the name is valid. `what` is
-// the subject of the error text. As in Redis, names must be printable and have no spaces.
+// Validates a client or library name. Returns an error text, or "" if the name is valid. The parameter `what` is a label for the error text, such as "lib-name". As in Redis, names must be printable and have no spaces.
 inline std::string client_name_error(std::string_view what, std::string_view name) {
   const auto is_printable = [](char c) { return c >= '!' && c <= '~'; };
   if (!std::all_of(name.begin(), name.end(), is_printable)) {
@@ -245,7 +244,7 @@ inline void hello(const LocalCall& call) {
 
 // ---- SELECT, PING, RESET and others -------------------------------------------------------------
 
-// Returns the database that `SELECT text` would choose, or nullopt if the command would fail.
+// Parses the argument of SELECT. Returns nullopt if it is not a valid database number.
 inline std::optional<std::uint32_t> selectable_database(const Session& session,
                                                         std::string_view text) {
   const auto database = arguments::parse_database_index(text);

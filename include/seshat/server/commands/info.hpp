@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/info.hpp - INFO and CLUSTER.
 //
-// Replies contain this node's own knowledge, without Raft. Replies have the layout of Redis 7.4.
-// A client that asks for SLOTS, SHARDS or NODES follows MOVED from then on, also with
-// client.on_follower = "auto".
+// The node answers from its local state, without Raft. Replies have the layout of Redis 7.4.
+// A client that sends CLUSTER SLOTS, SHARDS or NODES is assumed to understand MOVED. From then on,
+// it gets redirections even with client.on_follower = "auto".
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_INFO_HPP
@@ -79,7 +79,6 @@ inline void append_server_section(std::string_view run_id, std::uint16_t port, b
   append_field(out, "uptime_in_days", uptime_secs / 86'400);
 }
 
-// Appends the section "stats" of INFO.
 inline void append_stats_section(const ServerControl& server, std::uint64_t keys_expired,
                                  std::string& out) {
   using node_info::append_field;
@@ -333,9 +332,7 @@ inline void cluster_slots(const LocalCall& call) {
   for (const auto& [range, shard] : ranges) {
     auto nodes = detail::reachable_nodes(topology, *shard);
     // List the master as its own replica, because phpredis would otherwise wait forever for a
-    // replica to read from. Libraries that send CLIENT SETINFO are newer and don't get the
-    // duplicate: they need no replica, and the duplicate would make node-redis lose track of the
-    // master.
+    // replica to read from. However, the duplicate makes node-redis lose track of the master. So omit it for newer libraries, which send CLIENT SETINFO and need no replica.
     if (shard->is_placed && call.session.lib_name.empty()) nodes.push_back(nodes.front());
     reply.array(2 + nodes.size());
     reply.integer(range.first);

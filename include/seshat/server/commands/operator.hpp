@@ -232,8 +232,7 @@ inline void time(const LocalCall& call) {
 
 // Returns how many followers have all committed entries, for WAIT. With several shards, the result
 // is the minimum over the shards that the client has written to, or over all shards if the client
-// has written nothing. If another node leads a shard, just enough followers for a majority are
-// assumed. Returns nullopt if there is only one shard and this node does not lead it.
+// has written nothing. Only a shard's leader knows the count. For other shards, this function assumes a bare majority. Returns nullopt if there is only one shard and this node does not lead it.
 inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call) {
   // The smallest count of caught-up replicas among the shards checked so far.
   std::optional<std::size_t> lowest;
@@ -359,7 +358,7 @@ inline void replconf(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-// Refuses SYNC from a Redis replica. Seshat does not stream later writes, so the replica would
+// Refuses SYNC from a Redis replica. Seshat does not stream the writes that follow the copy, so a replica would
 // request a full copy again and again. After REPLCONF rdb-only 1, Executor handles SYNC instead.
 inline void sync(const LocalCall& call) {
   call.reply().error(

@@ -3,12 +3,13 @@
 //
 //   SUBSCRIBE a b   ──> Subscriptions ──> a confirmation for each name
 //   PUBLISH a text  ──> ServerControl::publish() ──> the subscribers of all nodes
-//   PUBSUB NUMSUB a ──> count_local_subscribers() here, and handle_subscriber_count_rpc() on the other nodes ──> reply_subscriber_counts()
+//   PUBSUB NUMSUB a ─┬─> this node:   count_local_subscribers() ─────┬─> reply_subscriber_counts()
+//                    └─> other nodes: handle_subscriber_count_rpc() ─┘
 //
-// Messages are never logged: they reach the clients that have subscribed at that time, or nobody
-// (docs/consistency.md). Replies and errors are those of Redis 7.4. As there in cluster mode,
-// PUBLISH counts only the clients of this node. So does PUBSUB for clients that know several nodes,
-// because they add up the counts; for others, the cluster is one server.
+// Messages never enter the Raft log, so they reach only the clients that are subscribed at that
+// time (docs/consistency.md). Replies and errors are those of Redis 7.4. As in Redis Cluster,
+// PUBLISH counts only this node's subscribers. PUBSUB does the same for cluster clients, which add
+// up the counts of all nodes themselves. For other clients, PUBSUB counts the whole cluster.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_PUBSUB_HPP
@@ -140,7 +141,7 @@ inline const PubSubSubcommand* find_pubsub_subcommand(Args args) {
 }
 
 // Adds another node's subscriber counts to `counts`. `text` is the result of handle_subscriber_count_rpc() on that node.
-// Malformed text is ignored, because the node may run a different release.
+// Malformed text is ignored, because that node may run a different release.
 inline void add_remote_counts(std::string_view text, SubscriberCounts& counts) {
   resp::ReplyParser parser;
   if (parser.parse(text) != resp::Status::kComplete) return;

@@ -5,15 +5,16 @@
 //   client ── SENTINEL GET-MASTER-ADDR-BY-NAME mymaster ──> any node ──> the leader's address
 //   client ── ROLE ──> the leader ──> "master"
 //
-// Such a client has a list of Sentinels and asks one of them for the master before it connects.
-// Here every node is a Sentinel, on its port for other clients. There is one master, the leader,
-// and any name stands for it. Only SENTINEL MASTERS is not given a name: it lists
-// client.master_names. With many shards, "db3" stands for the leader of database 3, and a node that
-// leads any shard is a master: it forwards what another node must do.
+// Before it connects, such a client asks one of its Sentinels for the master's address. In Seshat,
+// every node acts as a Sentinel on its normal client port. The master is the leader, whatever name
+// the client asks for. SENTINEL MASTERS takes no name, so it lists those in client.master_names.
 //
-// While a leader is being elected, Connection delays these commands, so that the answer is the new
-// leader. Without a majority, there is no master: null, or the flags s_down and o_down. Clients
-// that have subscribed to +switch-master get a message when the leader changes
+// With several shards, the name "db3" stands for the leader of database 3. A node that leads any
+// shard reports itself as a master, and forwards requests for other shards to their leaders.
+//
+// During an election, Connection delays these commands, so that the reply names the new leader.
+// Without a majority there is no master, and the reply is null or has the flags s_down and o_down.
+// Clients that have subscribed to +switch-master get a message when the leader changes
 // (SwitchMasterAnnouncer in server/subscriptions.hpp).
 //
 // Replies have the fields of Redis 7.4. Those that have no meaning here are 0.
@@ -41,7 +42,7 @@ namespace detail {
 
 using Fields = std::vector<std::pair<std::string_view, std::string>>;
 
-// Returns the shard that the Sentinel master name `name` refers to.
+// Returns the shard for a master name such as "mymaster" or "db3".
 inline const ClusterShard& shard_for_master_name(const LocalCall& call, const Topology& topology,
                                                  std::string_view name) {
   static const ClusterShard kNone;
@@ -66,7 +67,7 @@ inline bool is_up(const Topology& topology, const ClusterNode& node) {
   return node.connected || node.id == topology.self;
 }
 
-// Returns all members whose client address is known, other than `except`.
+// Returns all members whose client address is known. `except` is the id of a node to leave out.
 inline std::vector<const ClusterNode*> nodes_except(const Topology& topology, NodeId except) {
   std::vector<const ClusterNode*> nodes;
   for (const ClusterNode& node : topology.nodes) {

@@ -1,19 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/commands/syntax.hpp - the arguments of a command, parsed from the text in its entry
-// of the table.
+// seshat/server/commands/syntax.hpp - parses the argument syntax strings of the command tables.
 //
 //   "key value [condition: NX | XX] [GET@6.2.0] [expiration: EX seconds | KEEPTTL@6.0.0]"
 //     ──> parse_syntax() ──> the nested arguments that COMMAND DOCS shows
 //                        ──> usage_of(): "key value [NX | XX] [GET] [EX seconds | KEEPTTL]"
 //
-//   key                an argument. kArgumentTypes has its type; all others are strings
-//   increment=double   an argument whose name has another type elsewhere
+//   key                an argument; a string unless kArgumentTypes lists its name
+//   increment=double   an argument with an explicit type
 //   NX                 a token: clients write this word. Tokens are in upper case
-//   auto='*'           a token that is no word, after its name
+//   auto='*'           a token that is a symbol: clients write *, and its name is "auto"
 //   EX seconds         an argument after its token
 //   name: NX | XX      a choice. Only COMMAND DOCS shows its name
 //   name: key value    several arguments that belong together
-//   GET@6.2.0          an argument that is newer than its command: since this version of Redis
+//   GET@6.2.0          an argument that was added in this version of Redis
 //   [...]  (...)       optional; a group
 //   key ...            one or more times
 //   GET pattern ...    the token once, then the argument one or more times
@@ -54,7 +53,7 @@ struct Argument {
 // Returns the usage text for `arguments`, such as "key value [NX | XX]".
 [[nodiscard]] std::string usage_of(const std::vector<Argument>& arguments);
 
-// A table from each argument type to the space-separated names of the arguments of that type.
+// Lists each type with the names of its arguments, separated by spaces.
 // Arguments that are not listed are strings.
 inline constexpr std::array<std::pair<std::string_view, std::string_view>, 4> kArgumentTypes = {{
     {"key", "key source destination newkey"},
@@ -130,7 +129,6 @@ class SyntaxParser {
     return parsed;
   }
 
-  // Parses an argument that is not in brackets.
   Argument parse_unbracketed() {
     Argument parsed;
     if (is_next_char_between('A', 'Z')) {

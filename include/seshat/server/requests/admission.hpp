@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/requests/admission.hpp - decides whether a request may run, and whether it may run now.
+// seshat/server/requests/admission.hpp - decides whether and when a request may run.
 //
 //   args ──> admit() ──> kRun      the command is valid, and the user may run it
 //                    ├─> kRefuse   refusal_reply() is the error, or the HELP of a command
 //                    └─> kWait     until must_wait() is false
 //
 // A write waits until earlier reads are served, so that they don't see it. Some commands wait for
-// all earlier replies, and writes that may be slow wait for each other. CLIENT PAUSE, a full Raft
-// log or an election delays requests, too. So does the first subscription of a node, until the other
-// nodes send their messages to it.
+// all earlier replies, and writes that may be slow wait for each other. Requests also wait during
+// CLIENT PAUSE, during an election, and while the Raft log is full. The first SUBSCRIBE on a node
+// waits until the other nodes have started to forward their Pub/Sub messages.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_ADMISSION_HPP

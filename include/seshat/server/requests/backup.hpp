@@ -4,8 +4,8 @@
 //   SESHAT.BACKUP BEGIN, READ, ..., READ, END   server/commands/admin.hpp
 //   SYNC                                        $EOF:<mark> CR LF, an RDB file, <mark>
 //
-// A connection reads one backup at a time. BEGIN, SYNC and the end of the connection end the
-// previous one.
+// A connection reads one backup at a time. A new BEGIN or SYNC ends the current backup, and so does
+// a disconnect.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_BACKUP_HPP
@@ -58,8 +58,7 @@ class SyncRdbEncoder {
   }
 
  private:
-  // The end-of-file marker. It is random so that no client can store it in a value, which would
-  // make the file appear to end early.
+  // The end-of-file marker. A stored value that contained the marker would make the file appear to end early, so the marker is random.
   const std::string eof_marker_ = random_id();
   std::string pending_output_;  // output that encode_records() has not returned yet
   backup::RdbWriter writer_;
@@ -159,7 +158,7 @@ class BackupSession {
           done();
         });
   }
-  // Ends this connection's backup. Since cluster version 1.1, also records its time in the cluster.
+  // Ends this connection's backup. From cluster version 1.1 on, the cluster also records when the backup was taken.
   void record_completed_backup(QueuedReply& reply, const Done& done) {
     const auto answer = [&reply, done](const CallReply& noted) {
       resp::Writer writer = reply.writer();

@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/requests/executor.hpp - executes the requests of one connection, after Connection has
-// checked them.
+// seshat/server/requests/executor.hpp - executes the validated requests of one connection.
 //
 //   execute() ──> read          read.hpp ─────────────────> ReplyQueue
 //             ──> write         write.hpp ────────────────>     ^

@@ -1,15 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/requests/multi_shard.hpp - a request that several shards execute, each its own part.
+// seshat/server/requests/multi_shard.hpp - a request that is split among several shards.
 //
-// kv/shards/split_command.hpp splits it, and merges the replies. If one part would have to wait,
-// the whole request waits, and begins again.
+// kv/shards/split_command.hpp splits the command into one sub-request per shard, and merges the
+// replies. If one sub-request would have to wait, the whole request waits and then restarts.
 //
 // MGET, EXISTS and TOUCH read each shard twice (kv/shards/versioned_read.hpp). If no key was locked
-// or has changed, the values are those of a moment between both rounds. Otherwise they lock the keys.
+// or has changed, all values were current at one moment between the two rounds. Otherwise the
+// request locks the keys and reads them again.
 //
-// Writes such as MSET do not come here; they are transactions (node/coordinator.hpp). The exceptions
-// are writes for all shards without a Router::atomic_broadcast_route(). If one of them fails in some shards,
-// its outcome is unknown.
+// Multi-shard writes such as MSET run as transactions instead (node/coordinator.hpp). This file
+// handles only the broadcast writes for which Router::atomic_broadcast_route() returns nullopt. If
+// such a write fails in only some of the shards, the client gets an "outcome unknown" error.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_MULTI_SHARD_HPP
@@ -117,7 +118,6 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   }
   // Splits the command by shard, using the current shard map, and runs the sub-requests.
   void run();
-  // Starts the sub-request for each shard.
   void run_sub_requests();
   // ---- Dividing
 
@@ -164,13 +164,11 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   // The sub-requests, one for each shard that the request uses.
   std::deque<SubRequest> sub_requests_;
   std::optional<SplitCommand> split_command_;
-  std::map<GroupId, std::string>
-      first_round_replies_;  // each shard's first reply, for a command that reads twice
+  std::map<GroupId, std::string> first_round_replies_;  // only for a versioned read
 
   // False once this read has proved too large to run through the Raft log.
   bool fits_in_log_entry_ = true;
-  std::map<GroupId, KeySet>
-      written_shards_;  // shards that have executed the write, and the keys they owned
+  std::map<GroupId, KeySet> written_shards_;  // with the keys each owned at the write
   std::size_t pending_sub_request_count_ = 0;
   std::size_t reply_bytes_ = 0;         // total size of the shards' replies
   KeyUnit scan_end_slot_ = kSlotCount;  // first slot after the range that SCAN is reading
@@ -253,9 +251,7 @@ inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
   return groups;
 }
 
-// Returns the groups to which the request is broadcast. SCAN also covers shards that this node led
-// until recently, because the client may have scanned their new leader already, or may not know the
-// new leader. The overlap is safe, because SCAN may return a key twice.
+// Returns the groups to which the request is broadcast. SCAN also covers shards that this node led until recently. Otherwise the client could miss such a shard: it may have finished its scan of the new leader, or not know that node. The overlap is safe, because SCAN may return a key twice.
 inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   if (command->group == "scripting") return routing().data_groups();
   std::vector<GroupId> shards = routing().shards();
@@ -366,10 +362,7 @@ inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst) {
   refuse(written_shards_.empty() ? *worst.refusal : Refusal::kUnknown);
 }
 
-// Checks that a multi-shard read such as MGET saw a consistent state, by reading each shard twice.
-// After the first read, starts the second. After the second, merges the values if no shard's
-// version has changed, or else falls back to locking the keys. Each shard replies with an array:
-// the version, followed in the first read by the command's reply.
+// A multi-shard read such as MGET runs in two rounds, and this function is called after each. After round one, it starts round two. After round two, it merges the values if no shard's version has changed, and otherwise locks the keys. A shard replies with [version, command's reply] in round one, and with [version] in round two.
 inline void MultiShardRequest::continue_versioned_read() {
   const auto take_version = [](std::string_view& array) {
     SplitCommand::take_integer_or_length(array);

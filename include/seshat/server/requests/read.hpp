@@ -4,12 +4,12 @@
 //   run() ──> this node may serve reads, and the rows are in memory ──> reply at once
 //         └─> ReadRequest: wait for Raft ──> memory ──> the disk (other threads) ──> reply
 //                  │                            └── a key is about to expire: a log entry first
-//                  └── this node has no replica: the leader reads (server/requests/remote_reads.hpp)
+//                  └── this node has no replica: the leader reads (remote_reads.hpp)
 //
 // Guarantees: A read sees the earlier writes of its connection. Connection makes sure that it does
 //             not see later ones.
-// Threads:    the event loop. What waits for the disk runs on the store's threads, and uses only
-//             its own request.
+// Threads:    the event loop. A disk read runs on one of the store's threads, and changes only its
+//             own request.
 #ifndef SESHAT_SERVER_REQUESTS_READ_HPP
 #define SESHAT_SERVER_REQUESTS_READ_HPP
 
@@ -153,14 +153,13 @@ class ReadExecutor {
   }
   // Returns true if all `keys` are certainly absent, and false if any of them may exist.
   [[nodiscard]] bool are_keys_absent(const Route& route, const std::vector<std::string>& keys);
-  // Returns the ids that the group's databases have in row keys. Also points key_access_times_ and guard_
-  // to this group.
+  // Returns the numbers that identify the group's databases in row keys. Also switches the other cached pointers, such as key_access_times(), to this group.
   [[nodiscard]] const DatabaseStorageNumbers& load_storage_numbers(GroupId group);
   // Returns the access times of keys (OBJECT IDLETIME) in the group last passed to load_storage_numbers(), or
   // null if they are not recorded.
   [[nodiscard]] KeyAccessTimes* key_access_times() const { return key_access_times_; }
 
-  // Returns whether the client may WATCH `keys` more keys. If not, replies with an error.
+  // Returns whether the client may WATCH more keys, and replies with an error if not. `keys` is the number of new keys.
   [[nodiscard]] bool check_watch_allowed(std::size_t keys);
 
  private:
@@ -216,8 +215,7 @@ class ReadRequest : public Request {
   void on_finish() override;
 
  protected:
-  std::string
-      script_report_;  // the script's ScriptCallRecorder::report(), only for CLIENT TRACKING
+  std::string script_report_;  // from ScriptCallRecorder; only for CLIENT TRACKING
 
  private:
   // How often one read may call advance_time_and_retry(). Without a limit, the read could retry
@@ -248,14 +246,11 @@ class ReadRequest : public Request {
   // Forwards the read to another node, which executes it and returns the reply.
   void read_remotely();
   void handle_remote_reply(std::string_view answer);
-  // Blocks a read that has found nothing. If the store does not report key changes yet, commits a
-  // log entry and repeats the read instead. That entry is not committed before the first read,
-  // because XREAD must resolve the id "$" without delay.
+  // Blocks a read that has found nothing. If the store does not report key changes yet, the read could miss its wake-up. In that case, commits a log entry and repeats the read. The entry can't precede the first attempt, because XREAD must resolve the id "$" without delay.
   void block_on_empty_result() {
     may_have_missed_wakeup_ ? advance_time_and_retry() : block_on_keys();
   }
-  // Finishes the request with its reply. There are two exceptions: a blocking read that found
-  // nothing blocks, and WATCH is repeated if the shard must first start to record deletions.
+  // Finishes the request with its reply. There are two exceptions. If a blocking read has found nothing, it blocks. If WATCH needs the shard to start recording deletions, it runs again afterwards.
   void finish_or_block() {
     if (is_watch() && start_recording_deletions()) return;
     if (is_blocking_command() && is_null_reply(reply)) {
@@ -291,14 +286,11 @@ class ReadRequest : public Request {
   // The id of a key migration whose target shard was not serving the keys when this read began.
   std::uint64_t unfinished_move_id_ = 0;
 
-  std::shared_ptr<const ShardAccessState>
-      access_state_;  // the shard's key ownership and locks, as last checked
-  Index last_lock_index_ =
-      ShardAccessState::kMaxLockIndex;  // the read ignores locks taken after this log index
+  std::shared_ptr<const ShardAccessState> access_state_;  // key ownership and locks, as last seen
+  Index last_lock_index_ = ShardAccessState::kMaxLockIndex;  // the read ignores later locks
   int lock_wait_count_ = 0;
   std::uint64_t lock_wait_deadline_ms_ = 0;
-  bool has_time_advanced_ =
-      false;  // whether the state machine's clock has advanced since the request arrived
+  bool has_time_advanced_ = false;  // the shard's clock has advanced since the request arrived
   // Whether this blocking read may have missed a notification that a key has gained elements. If
   // so, the read runs again before it blocks.
   bool may_have_missed_wakeup_ = false;
@@ -328,9 +320,7 @@ inline int first_key_position(const Command& command) {
   return command.keys.first > 0 ? command.keys.first : kNoKeyPosition;
 }
 
-// Returns whether the read must see several keys atomically. An atomic read must respect locks
-// taken after it began, because one of its keys may already show a write that followed the locking
-// transaction. Other reads ignore those locks, and are ordered before the transaction.
+// Returns whether the read must see several keys atomically. This matters when a transaction locks keys after the read began. Other reads ignore such locks, and are ordered before the transaction. An atomic read can't do that, because one of its keys may already show a write that came after the transaction.
 inline bool needs_atomic_view(const Command& command, const ReadWriteSet& used) {
   return !used.uses_exactly_one_key() && !used.uses_all_keys &&
          command.kind != CommandKind::kWatch && command.block_timeout == nullptr &&
@@ -360,7 +350,7 @@ inline bool is_read_outdated(const PublishedAccessState& shared, const ShardAcce
   return std::max<std::size_t>(keys, 1);
 }
 
-// ---- Reads --------------------------------------------------------------------------------------
+// ---- ReadExecutor -------------------------------------------------------------------------------
 
 inline void ReadExecutor::run(const Command& command, Args args, const Route& to) {
   ConnectionHost& host = requests_.host;
@@ -401,7 +391,6 @@ inline void ReadExecutor::run(const Command& command, Args args, const Route& to
   is_readable ? request.on_readable() : request.wait_until_readable();
 }
 
-// Returns whether the client may watch `keys` more keys. If not, replies with an error.
 inline bool ReadExecutor::check_watch_allowed(std::size_t keys) {
   TransactionQueue& transaction = requests_.session.transaction;
   if (transaction.is_in_multi()) {
@@ -558,8 +547,7 @@ inline void ReadRequest::on_readable() {
 }
 
 // Returns true if the read may run now: its keys are in this shard and unlocked, and no earlier
-// request of the connection awaits a retry. The order matters during a leadership transfer, when
-// the leader refuses writes but still serves reads.
+// request of the connection awaits a retry. The last check matters during a leadership transfer. The leader then refuses writes but still serves reads, so a read could overtake a write.
 inline bool ReadRequest::check_keys_available() {
   access_state_ = requests.host.store().access_state(route.group).current();
   if (requests.has_earlier_queued_request(*this)) {
@@ -588,8 +576,7 @@ inline bool ReadRequest::check_keys_available() {
 // shard. Returns false if the read has to wait instead.
 //
 // XREAD must resolve the id "$" at once, or it would miss entries. Frozen keys are identical in
-// both shards until the target shard starts serving them. To verify that it has not started, this
-// function sends the target an empty batch of migrated rows, which a serving shard refuses.
+// both shards until the target shard starts serving them. To probe the target, this function sends it an empty batch of migrated rows. A target that already serves the keys refuses the batch.
 inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& used) {
   const Ownership& own = *access_state_->ownership;
   const auto is_moving = [&](ReadWriteSet::LockId key) { return own.keys.contains(key.unit); };
@@ -666,8 +653,7 @@ inline Budget ReadRequest::budget_for(DiskReadKind view) const {
 //
 // The read restarts if FLUSHDB, SWAPDB or a snapshot installation intervened. `version` is taken
 // before `map` is chosen, so no such change is missed. Scans need no restart, because they locate
-// their rows themselves. The read also restarts if the replica has left this node, because it may
-// have seen an empty map.
+// their rows themselves. The read also restarts if the replica has left this node, because `map` may then have been empty.
 inline void ReadRequest::read_from_disk(DiskReadKind view) {
   if (replica_generation() == 0) return read_remotely();
   if (access_state_ == nullptr && !check_keys_available()) return;

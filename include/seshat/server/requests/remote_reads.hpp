@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/requests/remote_reads.hpp - executes reads for clients of nodes that have no replica.
+// seshat/server/requests/remote_reads.hpp - executes reads for nodes that have no replica.
 //
-//   the client's node    ReadRequest ── RemoteRead ──>  execute_read() ──> a ReadRequest of its own
-//                        the reply  <── RemoteReply ──────────────────┘
+//   the client's node                this node
+//   ReadRequest ─── RemoteRead ────> execute_read() ──> ForwardedReadRequest
+//   the reply   <── RemoteReply ────────────────────────────────┘
 //
-// The client's node has checked the permissions. It also keeps watched keys, and waits for keys.
+// The client's node checks the permissions, stores the watched keys, and blocks the client if a
+// blocking read finds nothing.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_REMOTE_READS_HPP

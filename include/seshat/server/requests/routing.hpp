@@ -6,10 +6,11 @@
 //   keys of many slots    group 1     CROSSSLOT, or in parts         the shard of the database
 //   no keys               group 1     group 1, or in parts           the shard of the database
 //
-// node/coordinator.hpp executes writes of keys in parts, and server/requests/multi_shard.hpp all others.
+// "In parts" means that the request is split among shards. node/coordinator.hpp executes such a
+// request if it writes keys, and server/requests/multi_shard.hpp does otherwise.
 //
-// Clients of Redis Cluster know only the slots of database 0. MOVED for anything else would spoil
-// their map of slots, so nodes forward all other requests to their leaders.
+// Redis Cluster clients know only the slots of database 0. A MOVED reply to any other request would
+// corrupt their slot map, so nodes forward those requests to the leader.
 //
 // Threads: any.
 #ifndef SESHAT_SERVER_REQUESTS_ROUTING_HPP
@@ -73,8 +74,7 @@ class Router {
   }
 
   // Returns the route that runs a broadcast write, such as FLUSHALL, as one transaction over all
-  // shards. Returns nullopt if each shard runs the command separately. SCRIPT LOAD runs separately
-  // to avoid locks, because it is frequent and idempotent.
+  // shards. Returns nullopt if each shard runs the command separately. For example, SCRIPT LOAD is frequent and idempotent, so it runs separately and takes no locks.
   [[nodiscard]] static std::optional<Route> atomic_broadcast_route(const ReplicatedStore& store,
                                                                    const Command& command) {
     if (!command.is_write() || command.access_scope == AccessScope::kStoredScripts ||
@@ -211,8 +211,7 @@ class Router {
   std::optional<Slot> first_slot_;
   // Whether add_database() has been called.
   bool has_database_ = false;
-  std::uint64_t other_shards_mask_ =
-      0;  // bitmask of the shards of all slots other than first_slot_
+  std::uint64_t other_shards_mask_ = 0;  // shards of all slots other than first_slot_
   // The error that the request gets if database 0 is sharded, or an empty string.
   std::string_view cross_slot_error_;
   // The error that the request gets if the cluster has several shards, or an empty string.

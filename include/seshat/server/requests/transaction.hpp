@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/transaction.hpp - MULTI and EXEC, and scripts.
 //
-//   MULTI, commands ──> queue_command() ──> EXEC ──> one log entry with the watched keys and the commands
-//                                            that access keys ──> done() ──> all replies
+//   MULTI, commands ──> queue_command() ──> EXEC ──> one log entry ──> on_done() ──> all replies
 //
-// Local commands, such as PING, run after the entry was applied. In the log, a script is a
-// transaction of one command, so the limits of transactions apply to it.
+// The log entry holds the watched keys and the commands that access keys. Local commands, such as
+// PING, run after the entry has been applied. In the log, a script is a transaction of one command,
+// so the limits of transactions apply to scripts, too.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_TRANSACTION_HPP
@@ -167,8 +167,7 @@ class TransactionExecutor {
     TransactionQueue& transaction = requests_.session.transaction;
     const std::size_t max_bytes = requests_.host.limits().max_request_size_bytes;
     std::string problem;
-    const bool mutes_replies =
-        command.name == "client|reply";  // CLIENT REPLY would leave gaps in the reply of EXEC
+    const bool mutes_replies = command.name == "client|reply";  // would leave gaps in EXEC's reply
     if (command.kind == CommandKind::kAdmin ||
         !command.is_allowed_in_transaction(requests_.host.store().cluster_version()) ||
         mutes_replies) {
@@ -191,7 +190,7 @@ class TransactionExecutor {
     transaction.queue_command(command, args);
     requests_.reply_at_once([&](std::string& out) { out += "+QUEUED\r\n"; });
   }
-  // Executes EXEC. Requires that TransactionQueue::has_work() is true.
+  // Executes EXEC. Requires that TransactionQueue::has_work_for_exec() is true.
   void run_exec(const Command& exec) {
     Session& session = requests_.session;
     TransactionQueue transaction = std::exchange(session.transaction, {});
@@ -292,7 +291,7 @@ class TransactionExecutor {
     operation.arguments = encode_transaction(transaction.watched_keys(), commands, numbers);
     return operation;
   }
-  // Returns how many stored values the replies may contain. Stops counting when they would fill the
+  // Returns how many stored values the replies may contain. Stops counting when these values would fill the
   // reply queue.
   [[nodiscard]] std::size_t max_values_in_replies(const TransactionQueue& transaction) const {
     const std::size_t enough =

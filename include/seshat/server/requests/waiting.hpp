@@ -24,9 +24,9 @@ namespace seshat {
 
 // A request that waits if it finds nothing, such as BLPOP.
 //
-//   register_awaited_keys() ──> the read or write runs ──> it finds something ───────────> reply
-//                     ^                └─> block_on_keys()
-//                     └── wake() <── server/blocked_clients.hpp: one of its keys has changed
+//   register_awaited_keys() ──> the read or write runs ──> it finds something ──> reply
+//                                  ^                   └─> it finds nothing ──> block_on_keys()
+//                                  └── wake() <── a key has changed (server/blocked_clients.hpp)
 //
 // `Type` is ReadRequest or WriteRequest.
 template <class Type>
@@ -134,7 +134,6 @@ class BlockingRequest final : public Type, private BlockedRequest {
                                                       requests.session.is_cluster_aware);
   }
 
-  // Returns the server's registry of blocked clients.
   [[nodiscard]] BlockedClients& blocked_clients() const { return *requests.host.blocked_clients(); }
   // Returns whether the last attempt may have missed a key change that was already reported.
   [[nodiscard]] bool may_have_missed_key_change() const {
@@ -148,9 +147,7 @@ class BlockingRequest final : public Type, private BlockedRequest {
   bool has_blocked_ = false;
 };
 
-// Sends invalidations for the keys of a blocking read (XREAD) right after its reply, so that the
-// client does not cache the reply. A cached reply could stay stale: invalidations are sent even
-// while a request blocks, so the invalidation for a later change may have arrived before the reply.
+// Invalidations do not wait for the reply to a blocking read (XREAD). So the invalidation of a value may arrive before the value itself, and the client would then keep a stale value cached. To prevent that, this function invalidates the read's keys right after the reply.
 template <class Type>
 void BlockingRequest<Type>::prevent_client_caching() {
   if (!requests.session.tracking.is_on()) return;

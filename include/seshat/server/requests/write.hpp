@@ -149,7 +149,7 @@ class ReplicatedRequest : public Request {
   virtual void on_replies_lost() {}
 
  private:
-  // Saves the operation for a retry, in case it is forwarded to a node that no longer leads.
+  // Saves the operation for a retry. A forwarded operation may reach a node that is no longer the leader.
   void save_for_retry(const Operation& operation) {
     constexpr std::size_t kMaxBytes = 1 << 20;
     if (!requests.should_forward(route)) return;
@@ -195,8 +195,7 @@ class ReplicatedRequest : public Request {
     write_ticket = {};
     retry_later_or_refuse(reason);
   }
-  // Records each involved shard's last transaction entry as a write of this client, so that the
-  // client's later reads see the transaction.
+  // Makes the client's later reads see a multi-shard transaction. In each shard of the transaction, the latest commit entry is recorded as this client's last write.
   void record_multi_shard_commit() {
     (void)route.any_group_matches([this](GroupId group) {
       requests.note_write(group, requests.host.store().last_commit_step(group));
@@ -291,10 +290,8 @@ class WriteExecutor {
     // This call turns on the reporting of keys that gain elements, if it was off.
     const bool is_reported = store.key_change_reports().start_tracking_ready_keys(group);
     const std::vector<std::string_view> words(request.args.begin(), request.args.end());
-    return request.command->consumer_group_of ==
-               nullptr &&  // not XREADGROUP: it fails on absent keys
-           is_reported &&
-           store.can_read_now(group, requests_.last_write(group), false) &&
+    return request.command->consumer_group_of == nullptr &&  // XREADGROUP fails on absent keys
+           is_reported && store.can_read_now(group, requests_.last_write(group), false) &&
            read_executor_.are_keys_absent(request.route, keys_to_block_on(*request.command, words));
   }
   // Wakes clients that are blocked on keys to which the command may add elements. String commands

@@ -1,17 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/archive.hpp - keeps all committed WAL in sql.archive_dir, for `seshat restore --until`.
+// seshat/sql/postgres/archive.hpp - archives all committed WAL, for `seshat restore --until`.
 //
-//   DIR/<history>/node-2/000000020000000100000003   WAL files and histories, as in pg_wal
-//   DIR/<history>/node-2/next-piece                 all earlier pieces are synced
-//   DIR/<history>/node-2/end                        the timeline and the position at which they end
+//   DIR/<history>/node-2/000000020000000100000003   WAL and timeline history files, as in pg_wal
+//   DIR/<history>/node-2/next-piece                 number of the first WalPiece not yet synced
+//   DIR/<history>/node-2/end                        timeline and position where the synced WAL ends
 //
-// Each restore and each recovery begins a history (sql::GroupView::history_name).
+// DIR is sql.archive_dir. Each restore or recovery begins a new <history> folder, which is named by
+// sql::GroupView::history_name().
 //
-// Each node writes the pieces of the log, whatever its server does. So a change of the primary leaves
-// no gap, and the archive never has WAL that was undone. What a node has missed stays zero, and
-// sql/postgres/archived_wal.hpp takes it from the folders of other nodes.
+// Each node archives the WAL from the Raft log, independently of its PostgreSQL server. So a change
+// of the primary leaves no gap, and the archive never has WAL that was undone. If a node misses
+// some WAL, its files have zeros there. archived_wal.hpp fills such gaps from other nodes' folders.
 //
-// Threads: one calls archive_new_wal(), which blocks on the disks. Any thread calls the rest.
+// Threads: one thread calls archive_new_wal(), which blocks on the disk. Any may call the rest.
 #ifndef SESHAT_SQL_POSTGRES_ARCHIVE_HPP
 #define SESHAT_SQL_POSTGRES_ARCHIVE_HPP
 
@@ -83,8 +84,8 @@ class WalArchiver {
       if (folder) folder = Directory::open(folder->absolute_path(name));
     }
     if (!folder) return folder.error();
-    std::uint64_t next = parse_uint_or_zero(
-        folder->read_file("next-piece"));  // 0 if somebody has emptied the folder
+    std::uint64_t next =
+        parse_uint_or_zero(folder->read_file("next-piece"));  // 0 in an empty folder
     const bool has_gap = (next != 0 || next_piece_to_archive_ != 0) && next < view.log.first;
     std::string end;
     WalFiles files(*folder, "");

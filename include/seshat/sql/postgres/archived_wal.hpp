@@ -1,15 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/archived_wal.hpp - reads one history of the archive, from the folders of all nodes.
+// seshat/sql/postgres/archived_wal.hpp - reads archived WAL from the folders of all nodes.
 //
-//   node-1   ██████████X█████░░░░░░░░      X: damaged   ░: the node was away
+//   node-1   ██████████X█████░░░░░░░░      X: damaged   ░: the node was offline
 //   node-2   ░░░░░███████████████████
 //   read     111111111122222222222222
 //
-// Each record comes from a folder in which its checksum is right. The formats are those of
-// PostgreSQL's xlog_internal.h, xlogrecord.h and xact.h:
+// Each record is read from a folder in which its checksum is valid. The formats are those of
+// PostgreSQL's xlog_internal.h, xlogrecord.h and xact.h. The header fields, with sizes in bytes:
 //
-//   page     magic 2, flags 2, timeline 4, position 8, rest of a continued record 4
-//   record   length 4, transaction 4, previous record 8, info 1, resource manager 1, unused 2, CRC-32C 4
+//   page     magic 2, flags 2, timeline 4, position 8, remaining length of a continued record 4
+//   record   length 4, transaction 4, previous record 8, info 1, resource manager 1, unused 2,
+//            CRC-32C 4
 //
 // Threads: one owner; it blocks on the disk.
 #ifndef SESHAT_SQL_POSTGRES_ARCHIVED_WAL_HPP
@@ -123,14 +124,13 @@ class WalArchiveReader {
     return (position + unit - 1) / unit * unit;
   }
 
-  // The archive folders from which WAL is read; see Source.
+  // The archive folders from which WAL is read; see SourceFolder.
   std::vector<SourceFolder> sources_;
   std::size_t current_source_ = 0;
-  std::map<Lsn, std::size_t> source_by_start_lsn_ = {
-      {0, 0}};  // start of a WAL range -> index in sources_
+  std::map<Lsn, std::size_t> source_by_start_lsn_ = {{0, 0}};  // values are indexes into sources_
   // The WAL positions at which the available segment files begin.
   std::set<Lsn> segment_starts_;
-  std::uint32_t latest_timeline_ = 0;  // the latest timeline
+  std::uint32_t latest_timeline_ = 0;
   // The WAL position at which each earlier timeline ends, by timeline number.
   TimelineSwitchPoints timeline_ends_;
   // The end of the archived WAL: the highest (timeline, position) in any node's file "end". It is

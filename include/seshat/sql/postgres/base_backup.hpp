@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/base_backup.hpp - produces the backup of the database (backup/sql_file.hpp), on any node.
+// seshat/sql/postgres/base_backup.hpp - produces a backup of the SQL database, on any node.
 //
-//   read_next_chunk() ...   pg_basebackup's archive, then the WAL files that are complete
-//   pause_outbox()      stops the outbox, and chooses the moment of the backup
+//   read_next_chunk() ...   returns pg_basebackup's archive, then the WAL files that are complete
+//   pause_outbox()          pauses the outbox, and fixes the WAL position at which the backup ends
 //   resume_outbox()
-//   read_next_chunk() ...   the WAL up to that moment; after it, the last file has zeros
+//   read_next_chunk() ...   returns the WAL up to that position; the last file is padded with zeros
 //
-// A temporary replication slot keeps the WAL on the primary in the meantime.
+// A temporary replication slot keeps the primary from deleting WAL that the backup needs.
+// backup/sql_file.hpp describes the format of the backup.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_SQL_POSTGRES_BASE_BACKUP_HPP
@@ -70,8 +71,7 @@ class BaseBackup {
                    "--username=" + std::string(kSuperuserName)},
                   {},
                   child_socket.fd()});
-    backup->pg_basebackup_->send_signal(
-        0);  // signal 0 only waits until the child has started with its socket
+    backup->pg_basebackup_->send_signal(0);  // only waits until the child has its socket
     return backup;
   }
   BaseBackup(std::unique_ptr<Connection> primary, FileHandle archive)
@@ -163,11 +163,9 @@ class BaseBackup {
   }
 
   const std::unique_ptr<Connection> primary_connection_;
-  std::unique_ptr<Connection>
-      pause_connection_;  // pauses the outbox for as long as this connection is open
+  std::unique_ptr<Connection> pause_connection_;  // the outbox is paused while this is open
   Socket tar_socket_;
-  std::optional<Subprocess>
-      pg_basebackup_;  // the pg_basebackup process; reset when its output ends
+  std::optional<Subprocess> pg_basebackup_;  // reset when its output ends
   std::uint32_t timeline_ = 0;
   Lsn next_segment_start_ = 0;  // the next WAL file begins here
   std::optional<Lsn> end_lsn_;  // WAL position at which the backup ends; set by pause_outbox()

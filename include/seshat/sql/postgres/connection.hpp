@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/connection.hpp - Seshat's own connection to a PostgreSQL server, as its superuser.
+// seshat/sql/postgres/connection.hpp - Seshat's own connection to PostgreSQL, as the superuser.
 //
-// Threads: every function blocks its caller. Any thread may call socket().close() to end that.
+// Threads: every function blocks its caller. Any thread may interrupt it with socket().close().
 #ifndef SESHAT_SQL_POSTGRES_CONNECTION_HPP
 #define SESHAT_SQL_POSTGRES_CONNECTION_HPP
 

@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/copy_maker.hpp - makes this node's copy of the database.
 //
-//   create   initdb, or the file that `seshat restore` of 1.0 has left
-//   clone    pg_basebackup from the leader's server
-//   rewind   pg_rewind on a duplicate: takes from the primary only what has changed since the fork
+//   create   runs initdb, or unpacks a backup left by `seshat restore` of Seshat 1.0
+//   clone    runs pg_basebackup against the leader's server
+//   rewind   runs pg_rewind on a duplicate of the old copy; it fetches only what has diverged
 //
-// The copy is made in sql/next, so an interruption leaves the old one as it was.
+// The new copy is made in sql/next, so an interruption leaves the old copy intact.
 //
-// The primary's files may contain changes whose WAL the log does not have yet. So a copy ends with a
-// commit on the primary, and waits until the log has it. One connection lasts from the beginning until
-// then, which proves that it was the same server all the time.
+// The primary's files may contain changes whose WAL is not in the Raft log yet. So after copying,
+// the builder commits a dummy transaction on the primary, and waits until that commit is in the
+// Raft log. One connection stays open throughout, which proves that the primary has not changed.
 //
 // Threads: a thread of its own does the work.
 #ifndef SESHAT_SQL_POSTGRES_COPY_MAKER_HPP
@@ -49,7 +49,7 @@
 
 namespace seshat::postgres {
 
-// Returns the command that makes the data directory `folder` from a backup on its standard input.
+// Returns the tar command that unpacks a backup from standard input into `folder`.
 [[nodiscard]] inline std::vector<std::string> tar_extract_command(const PostgresHome& home,
                                                                   const std::string& folder) {
   const char* tar = ::access("/usr/bin/tar", X_OK) == 0 ? "/usr/bin/tar" : "/bin/tar";

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/databases.hpp - opens the databases of this node's primary, and upgrades their schema.
+// seshat/sql/postgres/databases.hpp - opens the local primary's databases and upgrades them.
 //
-// Nothing here waits for the log: the next primary repeats what was lost.
+// Upgrades commit without waiting for the Raft log. If a failover loses an upgrade, the next
+// primary repeats it.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_SQL_POSTGRES_DATABASES_HPP

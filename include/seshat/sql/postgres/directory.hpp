@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/directory.hpp - the files in a directory that may belong to another user.
 //
-// That user could replace any name by a link. So a node that runs as root uses these files only with
-// the rights of their owner.
+// The directory's owner could replace any file with a link to a file that only root may access. So
+// a node that runs as root accesses the directory only with the owner's permissions.
 //
 // Threads: any. Every function blocks on the disk.
 #ifndef SESHAT_SQL_POSTGRES_DIRECTORY_HPP
@@ -176,7 +176,7 @@ class Directory {
     if (sync == Sync::kNo) return {};
     return backup::sync_directory(std::filesystem::path(access_path(to)).parent_path());
   }
-  // Writes `file` atomically, through a temporary file, and pads it with zeros to `disk_usage_bytes`.
+  // Writes `file` atomically, through a temporary file, and pads it with zeros to `size_bytes`.
   [[nodiscard]] Result<void> write_file_atomically(const std::string& file,
                                                    std::string_view contents, Sync sync,
                                                    std::size_t size_bytes = 0) const {

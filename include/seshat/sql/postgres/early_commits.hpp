@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/early_commits.hpp - notices when the server shows a commit that the log may lack.
+// seshat/sql/postgres/early_commits.hpp - detects visible commits that the Raft log may lack.
 //
-// A commit waits for the log before anybody sees it. But if its statement is cancelled or times out,
-// or its session is terminated, PostgreSQL stops waiting, shows the commit, and reports it as done.
-// Before that, it writes a warning to its own log. Clients can hide their copy of the warning, but not
-// this one. If the main process dies, the others stop waiting without a warning.
+// Normally, a commit becomes visible only after its WAL is in the Raft log. PostgreSQL abandons
+// that wait if the statement is cancelled or times out, or if the session is terminated. The commit
+// then becomes visible early, and is reported as successful.
+//
+// PostgreSQL first writes a warning to its server log, and this file counts those warnings. Clients
+// can't suppress them. There is no warning if the wait ends because PostgreSQL's main process died.
 //
 // Threads: any.
 #ifndef SESHAT_SQL_POSTGRES_EARLY_COMMITS_HPP

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/extensions.hpp - installs, updates and drops extensions that need the superuser.
+// seshat/sql/postgres/extensions.hpp - manages extensions that need the superuser.
 //
-// An extension's script runs as the superuser, and finds names in its own schema and in those of
-// the extensions that it requires. So no user may be able to write to any of these. The script runs
-// in the schema `extensions`. Afterwards, the extensions that allow it move to `public`, where
-// dumps expect them.
+// An extension's script runs as the superuser. It looks up names in the extension's schema, and in
+// the schemas of required extensions. A user who could write to one of these schemas could hijack
+// the script. So the script runs in the protected schema `extensions`. Afterwards, relocatable
+// extensions move to `public`, where dumps expect them.
 //
-// The database's owner owns the extension, but not its objects, so it can restore the comment that
-// a dump has. It could add objects of its own to the extension, which is checked before a script
-// runs.
+// The database's owner becomes the owner of the extension, but not of the objects in it. That lets
+// the owner restore a dump with COMMENT ON EXTENSION. It also lets the owner add objects to the
+// extension, so Seshat checks for such objects before it runs a script.
 //
 // Threads: it blocks its caller.
 #ifndef SESHAT_SQL_POSTGRES_EXTENSIONS_HPP

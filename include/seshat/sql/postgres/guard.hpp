@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/guard.hpp - ends sessions that would stop the other users of this node's server.
+// seshat/sql/postgres/guard.hpp - ends SQL sessions that use up resources that others need.
 //
-// PostgreSQL has no limits for these things, or only for each process. The guard keeps its connection,
-// because a server whose lock table is full takes no new one.
+// One user can fill the disk or the lock table, or block all logins. PostgreSQL limits these things
+// only per process, or not at all. The watchdog keeps its connection open, because PostgreSQL
+// accepts no new connection while the lock table is full.
 //
-// Threads: any thread may call free_locks_for_replay() and is_banned(), and one the rest. They block on the server.
+// Threads: any thread may call free_locks_for_replay() and is_banned(); one thread calls the rest.
+//          All functions except is_banned() block on PostgreSQL.
 #ifndef SESHAT_SQL_POSTGRES_GUARD_HPP
 #define SESHAT_SQL_POSTGRES_GUARD_HPP
 
@@ -34,7 +36,7 @@ class SessionWatchdog {
   // How often the owner should call end_offending_sessions().
   static constexpr std::chrono::milliseconds kCheckInterval{100};
 
-  // Creates a guard that tries to keep `reserve_bytes` of the disk free
+  // Creates a watchdog that tries to keep `reserve_bytes` of the disk free
   // (limits.min_free_disk_mb).
   SessionWatchdog(const PostgresHome& home, std::uint64_t reserve_bytes, Logger logger)
       : home_(home), min_free_disk_bytes_(reserve_bytes), logger_(std::move(logger)) {}
@@ -133,7 +135,7 @@ class SessionWatchdog {
       FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY pid, usesysid) AS held,
       int8(current_setting('max_locks_per_transaction')) AS share
     WHERE own > share AND weight > share * current_setting('max_connections')::int)sql";
-  // Selects a row for each user with locks if the lock table is over three quarters full. A row has
+  // If the lock table is over 75% full, selects one row for each user who holds locks. A row has
   // the user's oid and name, and whether its advisory locks fill over half of the table.
   static constexpr std::string_view kUserLockUsageQuery = R"sql(
 SELECT usesysid, pg_get_userbyid(usesysid), advisory > 0.5 * size FROM (
@@ -168,7 +170,7 @@ WHERE total > 0.75 * size)sql";
   }
   // Ends sessions that fill the disk. When free space nears `min_free_disk_bytes_`, the session with
   // the largest temporary files is ended. If the disk keeps filling, all writing sessions are
-  // ended. Read-only mode does not stop them, because clients may override it in order to delete
+  // ended. Read-only mode alone is not enough, because clients may override it in order to delete
   // data.
   void end_disk_filling_sessions() {
     const std::uint64_t free_bytes = home_.free_bytes();
@@ -231,8 +233,7 @@ WHERE total > 0.75 * size)sql";
   std::map<std::string, std::uint64_t> banned_until_ms_;
   std::mutex mutex_;  // guards the members below
   std::unique_ptr<Connection> connection_;
-  std::string roles_with_key_access_ =
-      "{}";  // oids of the roles that may use Redis keys, as an SQL array
+  std::string roles_with_key_access_ = "{}";  // their oids, as an SQL array
   std::uint64_t next_check_ms_ = 0;
   // The baseline for free disk space. If the free space falls more than `min_free_disk_bytes_ / 8` below
   // it, the sessions that write are ended.

@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/home.hpp - the directory `sql` in the data directory, where PostgreSQL lives.
+// seshat/sql/postgres/home.hpp - the directory <data_dir>/sql, which holds PostgreSQL's files.
 //
 //   sql/data/             PostgreSQL's data directory
-//   sql/copy              a sql::Copy: what that directory is good for
-//   sql/next/             a copy that is being made; sql/next-copy says that it is complete
-//   sql/old/              the copy that it has replaced, until that is deleted
-//   sql/lock              locked while any program of PostgreSQL runs here
-//   sql/.s.PGSQL.5432     the socket of the server; 5433: of the keys; 5434: of the primary
+//   sql/copy              the metadata of sql/data (sql::LocalCopyMetadata)
+//   sql/next/             a new data directory; it is complete once the file sql/next-copy exists
+//   sql/old/              a replaced data directory that is not deleted yet
+//   sql/lock              locked while any PostgreSQL program runs here
+//   sql/.s.PGSQL.<port>   Unix sockets; see Port
 //
-// On Linux, programs reach it as /proc/self/fd/9. So the paths of sockets are short enough, and a
-// server that runs as another user needs no access to the directories above.
+// On Linux, PostgreSQL's programs reach the directory as /proc/self/fd/9. That keeps socket paths
+// within the length limit. Also, PostgreSQL's OS user needs no access to the parent directories.
 //
 // Threads: any, after open().
 #ifndef SESHAT_SQL_POSTGRES_HOME_HPP

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/installation.hpp - finds the programs of PostgreSQL, and the user who runs them.
+// seshat/sql/postgres/installation.hpp - finds PostgreSQL's programs, and the user to run them as.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_SQL_POSTGRES_INSTALLATION_HPP
@@ -105,7 +105,7 @@ namespace detail {
   return program.size() < (1 << 20) || std::ranges::all_of(kEarlyCommitWarnings, has);
 }
 
-// Returns why Seshat can't use the installation `found`, or "" if it can. `major` is the required
+// Returns why Seshat can't use the given installation, or "" if it can. `major` is the required
 // major version, or 0 for any.
 [[nodiscard]] inline std::string why_unsupported(const Installation& found, std::uint32_t major) {
   const std::string has = found.bin_dir + " has PostgreSQL " + found.version;
@@ -189,7 +189,7 @@ namespace detail {
   return normal;
 }
 
-// Returns the account that runs PostgreSQL, which refuses to run as root. `name` is sql.user.
+// Returns the OS account under which to run PostgreSQL, because PostgreSQL refuses to run as root. `name` is the setting sql.user.
 // Returns nullopt if this process is not root: PostgreSQL then runs as the same user.
 [[nodiscard]] inline Result<std::optional<OsAccount>> find_postgres_account(
     const std::string& name) {

@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/log_line.hpp - one line of the server's log.
+// seshat/sql/postgres/log_line.hpp - parses one line of PostgreSQL's log.
 //
 //   @4711|57P01|client backend|FATAL:  terminating connection due to administrator command
 //
-// Messages contain text that clients choose, but PostgreSQL indents each of their further lines. So
-// only the beginning of a line can be trusted. The prefix begins with a line break, because a process
-// may write into the middle of another one's long message.
+// A message may contain text that a client has chosen, so only the beginning of a line can be
+// trusted. A client can't forge that beginning, because PostgreSQL indents continuation lines.
+//
+// One process may write into the middle of another's long message. So kLogLinePrefix begins with a
+// line break, which puts every prefix at the beginning of a line.
 //
 // Threads: any.
 #ifndef SESHAT_SQL_POSTGRES_LOG_LINE_HPP
@@ -33,7 +35,7 @@ inline constexpr std::array<std::string_view, 2> kEarlyCommitWarnings = {
 struct LogLine {
   std::string_view text;
   std::string_view pid = {};
-  std::string_view sqlstate = {};      // the SQLSTATE error code
+  std::string_view sqlstate = {};
   std::string_view backend_type = {};  // the type of the process, such as "client backend"
 
   // Returns whether the line warns that a commit has stopped waiting for replication.

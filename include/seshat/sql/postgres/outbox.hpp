@@ -1,15 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/outbox.hpp - runs the commands of at_commit in all databases of this node's primary.
+// seshat/sql/postgres/outbox.hpp - runs the Redis commands that seshat.at_commit() has queued.
 //
 //   at_commit() ── register_call() ──> the worker of its database ──> OutboxDelivery
 //   COMMIT ────── await_commands() <──────────────┘
 //
-// DROP DATABASE waits while a worker is connected. So a database has a worker from a call of at_commit
-// until its outbox is empty. Each database also gets one at the start, for what the last primary has
-// left. Sessions hold back DROP DATABASE until this scan has ended.
+// The outbox runs on the primary's node. A database must not be dropped while it has queued
+// commands, and DROP DATABASE waits while a worker is connected. So a worker stays connected from a
+// call of at_commit() until the database's outbox is empty.
 //
-// Bounds:  max_workers databases at a time, each with kMaxPendingTransactions. Beyond them, at_commit fails.
-// Threads: any; each worker has a thread, and so has the scan. A database in trouble delays no other.
+// An initial scan starts a worker for every database, to run the commands that the previous primary
+// has left. A client's DROP DATABASE is delayed until this scan has ended.
+//
+// Bounds:  at most max_workers databases at a time, each with kMaxPendingTransactions pending
+//          transactions. At these limits, at_commit() waits for room, and fails after a timeout.
+// Threads: any. The scan and each worker have a thread, so a slow database delays no other.
 #ifndef SESHAT_SQL_POSTGRES_OUTBOX_HPP
 #define SESHAT_SQL_POSTGRES_OUTBOX_HPP
 
@@ -60,7 +64,7 @@ class Outbox {
     CommandCounts& counts;
     Logger logger;
     sql::DatabaseIdentity database;
-    // Identifies the SQL data since its last restore or recovery; see sql::View::history_name().
+    // Identifies the SQL data since its last restore or recovery; see sql::GroupView::history_name().
     std::string history;
     std::size_t max_workers;
   };
@@ -175,12 +179,11 @@ class Outbox {
     std::set<Xid> open_xids;  // transactions that have called at_commit and may still be running
     std::set<Xid> committed_xids;  // ended transactions that still have commands to run
     std::map<Pid, SessionState> sessions;
-    // For each committed transaction, the shards that still have to execute commands of it.
+    // For each committed transaction, the shards that still have to execute some of its commands.
     std::map<Xid, std::set<raft::GroupId>> pending_shards;
     std::map<raft::GroupId, std::uint64_t> last_batch_done_ms;
     std::uint64_t last_used_ms = 0;
-    // The numbers of the latest PostgreSQL snapshot that queue_ended_transactions() has requested, and of the
-    // latest one that it has processed.
+    // queue_ended_transactions() numbers its PostgreSQL snapshots. These are the latest numbers.
     std::uint64_t last_requested_snapshot = 0;
     std::uint64_t last_processed_snapshot = 0;
     std::uint64_t failure_count = 0;
@@ -229,8 +232,7 @@ class Outbox {
   std::set<Oid> unscanned_databases_;
   std::map<Oid, std::string> errors_by_database_;
   std::map<Oid, std::shared_ptr<Worker>> workers_;
-  std::vector<std::shared_ptr<Worker>>
-      ended_workers_;  // ended workers whose threads are not joined yet
+  std::vector<std::shared_ptr<Worker>> ended_workers_;  // their threads are not joined yet
   Wakeup stop_wakeup_;
   std::thread scan_thread_;
 };

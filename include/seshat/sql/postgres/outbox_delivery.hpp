@@ -1,18 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/outbox_delivery.hpp - executes the commands in the table seshat.outbox of one database.
+// seshat/sql/postgres/outbox_delivery.hpp - runs the commands in one database's seshat.outbox.
 //
 //   1. When a transaction has committed, its rows join the queues of their shards.
-//   2. The first rows of a queue get a batch number, in a commit. That waits for the log, so these rows
-//      and their number survive any change of the leader.
+//   2. An SQL transaction assigns a batch number to the first rows of a queue. Its commit waits for
+//      the Raft log, so these rows and their number survive any change of the leader.
 //   3. The shard executes each row of the batch once (kv/outbox.hpp).
 //   4. The rows are deleted. A row whose command has failed stays, with its error.
 //
-// Each shard has one batch at a time, and does not wait for other shards. A batch number is a
-// transaction id, which rises. A transaction takes a turn (seshat.commits) just before it commits, so
-// it comes after all transactions that it has seen or waited for.
+// Each shard has one batch at a time, and does not wait for other shards. The batch number is the
+// id of the transaction in step 2, so batch numbers increase.
 //
-// Only load_pending_xids() scans the table. Later queries name their transactions, so deleted rows cost nothing,
-// even while an old snapshot keeps them.
+// Queues are in commit order. Just before it commits, a client's transaction stores a sequence
+// number in seshat.commits. So it sorts after all transactions that it has seen or waited for.
+//
+// Only load_pending_xids() scans the table. Later queries look rows up by transaction id. So
+// deleted rows don't slow them down, even if an old snapshot keeps VACUUM from removing these rows.
 //
 // Threads: one owner; every function blocks on the server. After an error, make a new object.
 #ifndef SESHAT_SQL_POSTGRES_OUTBOX_DELIVERY_HPP

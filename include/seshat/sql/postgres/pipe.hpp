@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/pipe.hpp - a stream of bytes in both directions, and sockets as such streams.
+// seshat/sql/postgres/pipe.hpp - a bidirectional byte stream, and its socket implementation.
 //
 // Threads: one thread reads, another one may write, and any thread may close.
 #ifndef SESHAT_SQL_POSTGRES_PIPE_HPP
@@ -36,11 +36,10 @@ using backup::FileHandle;
 
 enum class PipeEvent : std::uint8_t { kReadable, kWritable };
 
-// The callbacks of Pipe::notify_when_ready(). Each notify_when_ready() calls exactly one callback once, possibly before
-// notify_when_ready() returns.
+// The callbacks of Pipe::notify_when_ready(). Each call of that function triggers exactly one callback, possibly before the call returns.
 class PipeWatcher {
  public:
-  // Asks the watcher to poll the file descriptor `socket` for the event `what`. The pipe is ready
+  // Asks the watcher to poll the file descriptor `socket` for the given event. The pipe is ready
   // when that socket is ready.
   virtual void watch_socket(int socket, PipeEvent what) = 0;
   // Reports that the pipe is ready. Any thread may call it. If `may_run_inline` is true, the
@@ -71,8 +70,7 @@ class Pipe {
   // Writes as much of `bytes` as fits without blocking, and removes the written prefix from
   // `bytes`. The next try_write() must pass the remainder. Returns false if the pipe is broken.
   [[nodiscard]] virtual bool try_write(std::string_view& bytes) = 0;
-  // Notifies `watcher` once when try_read() or try_write() is worth retrying. Each value of `what`
-  // can have only one watcher at a time.
+  // Notifies `watcher` once when try_read() or try_write() is worth retrying. Each PipeEvent can have only one watcher at a time.
   virtual void notify_when_ready(PipeEvent what, PipeWatcher& watcher) = 0;
 };
 

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/probe.hpp - finds out whether this node's primary serves, as a client would.
+// seshat/sql/postgres/probe.hpp - a health check of this node's PostgreSQL primary.
 //
-// A probe makes a new connection, commits, and expects that commit in the log. A server that is full
-// says so, and a server that is busy logs other commits. Both count as serving.
+// A probe opens a new connection, commits, and expects that commit to reach the Raft log. An
+// overloaded server still counts as healthy: the probe tolerates errors such as "too many clients",
+// and its own commit may be slow as long as other WAL reaches the Raft log.
 //
-// Threads: one calls run(), which may block for as long as the server hangs. Any thread calls the rest.
+// Threads: one thread calls run(), which may block while the server hangs. Any may call the rest.
 #ifndef SESHAT_SQL_POSTGRES_PROBE_HPP
 #define SESHAT_SQL_POSTGRES_PROBE_HPP
 

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/program.hpp - runs one program of PostgreSQL, and reads what it prints.
 //
-// Guarantees: On Linux, the program gets SIGQUIT when this process ends, even by kill -9. It inherits
-//             no file of the node, and no variable that could change what it does.
+// Guarantees: On Linux, the program gets SIGQUIT when the node's process ends, even by kill -9.
+//             The program inherits only the file descriptors that spawn() lists. The only
+//             environment variable that it inherits is LD_LIBRARY_PATH.
 // Threads:    any. Each program has a thread that reads its output.
 #ifndef SESHAT_SQL_POSTGRES_PROGRAM_HPP
 #define SESHAT_SQL_POSTGRES_PROGRAM_HPP
@@ -55,7 +56,7 @@ class Subprocess {
     int output_fd = -1;                  // file descriptor for stdout; -1: use `on_line`
     // Called for each line of output; one call at a time, on any thread.
     std::function<void(std::string_view)> on_line = {};
-    // File descriptor for stdin; -1: use `input`.
+    // File descriptor for stdin; -1: use `input_file`.
     int input_fd = -1;
   };
 
@@ -146,7 +147,7 @@ class Subprocess {
                        (last_error_line_.empty() ? "" : ": ") + last_error_line_});
     }
     ::waitpid(pid, nullptr,
-              0);  // reap the child last, so that send_signal() can't signal a reused pid
+              0);  // reap last, so that send_signal() can't hit a reused pid
   }
   void set_result(Result<void> result) {
     const std::lock_guard lock(mutex_);

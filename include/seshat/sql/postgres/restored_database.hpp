@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/restored_database.hpp - makes a node's copy of the database from a backup.
 //
-//   unpack_backup_chunk() ... ── tar ──> sql/data ── finish(): PostgreSQL replays the WAL, and opens each database ──> sql/copy
+//   unpack_backup_chunk() ...   tar unpacks the backup into sql/data
+//   finish()                    replays the WAL, checks that each database opens, writes sql/copy
 //
-// With an archive, PostgreSQL's restore_command prints the name of each WAL file that it needs, and
-// waits at a named pipe until the file is there. So the disk has only a few of these files at a
-// time.
+// WAL from the archive is supplied on demand, so the disk holds only a few of its files at a time.
+// PostgreSQL's restore_command prints the name of the WAL file that it needs. It then waits on a
+// named pipe until DatabaseRestorer has written that file.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_SQL_POSTGRES_RESTORED_DATABASE_HPP
@@ -71,8 +72,7 @@ class DatabaseRestorer {
   // Runs PostgreSQL's recovery, which replays the WAL up to `target_commit_` if that is set.
   [[nodiscard]] Result<void> replay_wal();
   [[nodiscard]] Result<bool> fetch_wal_file(const std::string& name);
-  // Checks that each restored database can be opened. With `force`, unusable databases are no
-  // error.
+  // Checks that each restored database can be opened. With `force`, an unusable database is not an error.
   [[nodiscard]] Result<void> verify_databases(bool force);
   // Runs `query` in `database` with PostgreSQL in single-user mode. `on_line` gets each line of
   // output.
@@ -196,7 +196,7 @@ inline Result<void> DatabaseRestorer::open_archive() {
 }
 
 // Sets `target_commit_` to the last archived commit up to `until_us`. PostgreSQL's recovery_target_time
-// is not used, because it replays until just before the next commit. If that is a DROP DATABASE,
+// is not used, because it replays until just before the next commit. If that next commit is a DROP DATABASE,
 // the database's files would already be deleted.
 inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us) {
   Lsn position = backup_end_lsn_;

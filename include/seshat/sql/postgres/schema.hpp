@@ -2,20 +2,23 @@
 // seshat/sql/postgres/schema.hpp - Seshat's roles, and the schema `seshat` that every database has.
 //
 //   seshat_owner      owns the outbox and the functions, and nothing else
-//   seshat_keys       may use the keys
-//   seshat_users      marks the users of `seshat sql user`; seshat_readers and seshat_groups are alike
-//   seshat_operator   is a member and administrator of all users and groups, and sees and ends any query
-//   seshat_stand_ins  marks the roles that operators get in the databases of users (sql/server/logins.hpp)
+//   seshat_keys       may use the key-value store
+//   seshat_users      marks the roles that `seshat sql user` has created
+//   seshat_readers    marks read-only users
+//   seshat_groups     marks groups
+//   seshat_operator   is a member and admin of all users and groups; can see and end any query
+//   seshat_stand_ins  marks the roles of operators in users' databases (sql/server/logins.hpp)
 //   seshat_nobody     has no rights, and gets the objects that users have given to seshat_keys
 //
-// The functions reach the keys through dblink's library, which comes with PostgreSQL
-// (sql/server/key_queries.hpp). They are members of the extension plpgsql, which every database has.
-// So pg_dump leaves them out, and a dump can be restored anywhere.
+// The schema's functions reach the key-value store through the dblink library, which comes with
+// PostgreSQL (sql/server/key_queries.hpp). The functions are members of the extension plpgsql,
+// which every database has. So pg_dump leaves them out, and a dump can be restored anywhere.
 //
-// The comment of the schema is its version. To change the schema, add a step to kSchemaMigrations, and
-// raise kGlobalObjectsVersion. A primary upgrades each database before it lets a client in.
+// The schema's version is stored with COMMENT ON SCHEMA. To change the schema, add a step to
+// kSchemaMigrations, and raise kGlobalObjectsVersion. A primary upgrades each database before it
+// lets a client in.
 //
-// These scripts are also for `postgres --single -j`, where an empty line ends a transaction.
+// These scripts also run under `postgres --single -j`, where an empty line ends a transaction.
 #ifndef SESHAT_SQL_POSTGRES_SCHEMA_HPP
 #define SESHAT_SQL_POSTGRES_SCHEMA_HPP
 

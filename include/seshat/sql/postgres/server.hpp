@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/server.hpp - the PostgreSQL server of this node. It implements sql/postgres.hpp.
 //
-// Threads: the keeper's; see sql/postgres.hpp.
+// Threads: called on the thread of sql::PostgresSupervisor; see sql/postgres.hpp.
 #ifndef SESHAT_SQL_POSTGRES_SERVER_HPP
 #define SESHAT_SQL_POSTGRES_SERVER_HPP
 
@@ -218,15 +218,13 @@ class Server final : public sql::Postgres {
   WalFiles wal_files_{home_};
 
   LifecycleState state_ = LifecycleState::kStopped;
-  LifecycleState target_state_ =
-      LifecycleState::kReplica;  // the role that the starting server should reach
+  LifecycleState target_state_ = LifecycleState::kReplica;  // once startup ends
   std::uint64_t sigkill_deadline_ms_ = 0;
   bool is_read_only_ = false;
   // Lower bounds for numeric settings in postgresql.conf.
   MinimumSettings minimum_settings_;
-  std::string last_wal_wait_message_;  // the server's last "waiting for WAL" log line
-  std::atomic<int> wal_wait_count_{
-      0};  // how often the server has repeated `last_wal_wait_message_`
+  std::string last_wal_wait_message_;   // the server's last "waiting for WAL" log line
+  std::atomic<int> wal_wait_count_{0};  // repetitions of `last_wal_wait_message_`
   // Whether the remaining lines of the current log message are dropped: they may contain a
   // password.
   bool is_redacting_message_ = false;
@@ -295,8 +293,7 @@ inline Server::Status Server::poll() {
   return {state_};
 }
 
-// Starts PostgreSQL as a primary or a replica. It first removes stale lock files, because
-// PostgreSQL would take a zombie process for their live owner. On a replica it also removes the
+// Starts PostgreSQL as a primary or a replica. It first removes stale lock files: if their owner is a zombie process, PostgreSQL would think that a server still runs. On a replica it also removes the
 // replication slot, which would retain WAL forever.
 inline void Server::start(sql::LocalCopyMetadata::Kind as) {
   for (const std::string& file : {std::string("data/postmaster.pid"),
@@ -362,8 +359,7 @@ inline Result<void> Server::swap_in_new_data_dir() {
   return done;
 }
 
-// Turns a stopped primary into a replica, if it has shut down cleanly and `log` has all its WAL.
-// `log` has all the WAL if it has the shutdown checkpoint, which is the last record.
+// Turns a stopped primary into a replica. This requires a clean shutdown, and `log` must contain the primary's last WAL record, the shutdown checkpoint. Otherwise it does nothing.
 inline void Server::demote(const sql::WalMetadata& log) {
   auto control = read_control_file();
   const Lsn last = parse_lsn(control["Latest checkpoint location"]);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/settings.hpp - the configuration files of the server. Each start writes them again.
+// seshat/sql/postgres/settings.hpp - PostgreSQL's configuration files, rewritten at each start.
 //
 // Threads: none inside.
 #ifndef SESHAT_SQL_POSTGRES_SETTINGS_HPP
@@ -75,7 +75,7 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
        {"max_replication_slots", "32"},
        {"max_wal_senders", "32"},
        {"port", std::to_string(static_cast<int>(Port::kLocalServer))},
-       // PostgreSQL must not restart itself after a crash. sql::Keeper restarts it instead, so that
+       // PostgreSQL must not restart itself after a crash. sql::PostgresSupervisor restarts it instead, so that
        // the WAL can be replicated first.
        {"restart_after_crash", "off"},
        {"superuser_reserved_connections", std::to_string(kReservedConnections)},

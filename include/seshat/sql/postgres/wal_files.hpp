@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/wal_files.hpp - writes the pieces of the log into pg_wal, where a replica finds them.
+// seshat/sql/postgres/wal_files.hpp - writes WAL from the Raft log into a replica's pg_wal.
 //
 //   pg_wal/00000002 00000001 0000003A    16 MB of timeline 2, from position 1/3A000000 on
 //   pg_wal/00000002.history              where timeline 2 and its ancestors have forked
 //
-// A file consists of pages of 8 KB, each with a header. Records continue across pages, and each
-// begins with its length. The file with a fork begins with the WAL of the parent timeline.
+// A file consists of 8 KB pages, each with a header. A record begins with its length, and may span
+// pages. The first file of a new timeline begins with the parent timeline's WAL, up to the fork.
 //
-// Guarantees: Writing a piece again changes nothing, and no file is ever cut.
+// Guarantees: Writing a WalPiece again changes nothing, and no file is ever truncated.
 // Threads:    one owner.
 #ifndef SESHAT_SQL_POSTGRES_WAL_FILES_HPP
 #define SESHAT_SQL_POSTGRES_WAL_FILES_HPP
@@ -87,7 +87,7 @@ class WalFiles {
   explicit WalFiles(const Directory& home, std::string_view folder = kWalDirectory)
       : home_(home), folder_(folder) {}
 
-  // Writes a chunk of WAL into the segment files at its WAL position.
+  // Writes `piece` into the segment files at its WAL position.
   [[nodiscard]] Result<void> write(const sql::WalPiece& piece) {
     if (piece.beginning && piece.beginning->parent != 0) {
       if (Result<void> forked = create_timeline_files(piece); !forked) return forked;

@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/wal_stream.hpp - receives the WAL of the primary, as a synchronous standby would.
 //
-//   server ── XLogData ──> WalFeed::propose_wal()        WalFeed ── standby status update ──> server
+//   PostgreSQL ─── XLogData ───────────────> WalFeed::propose_wal()
+//   PostgreSQL <── standby status update ─── WalFeed
 //
-// See https://www.postgresql.org/docs/current/protocol-replication.html. A replication slot keeps the
-// WAL that the log does not have yet.
+// See https://www.postgresql.org/docs/current/protocol-replication.html. A replication slot makes
+// PostgreSQL keep the WAL that is not in the Raft log yet.
 //
-// Threads: a thread of its own reads. The event loop sends the acknowledgements.
+// Threads: a dedicated thread reads the stream. The event loop sends the acknowledgements.
 #ifndef SESHAT_SQL_POSTGRES_WAL_STREAM_HPP
 #define SESHAT_SQL_POSTGRES_WAL_STREAM_HPP
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/server/commands.hpp - the actions of SESHAT.SQL.
+// seshat/sql/server/commands.hpp - the subcommands of SESHAT.SQL.
 //
 //   STATUS   LOG [count]   CLONE   EXTENSION name database [UPDATE|DROP]
 //   USERS    USER name password    READER name database password    OPERATOR name password
@@ -9,7 +9,7 @@
 //
 // They work on any node, because they reach the primary as clients do.
 //
-// Threads: any. Every function blocks its caller, until the primary answers or is gone.
+// Threads: any. Every function blocks its caller, until the primary answers or disconnects.
 #ifndef SESHAT_SQL_SERVER_COMMANDS_HPP
 #define SESHAT_SQL_SERVER_COMMANDS_HPP
 
@@ -96,7 +96,6 @@ class AdminCommands {
     std::uint64_t last_used_ms = 0;
   };
 
-  // Executes the SESHAT.SQL subcommand `action` with the arguments `words`.
   [[nodiscard]] Result<std::string> run_subcommand(const std::string& action, Words words,
                                                    const Status& now) {
     if (!now.is_accepting_clients()) return Error{now.why_not_serving()};

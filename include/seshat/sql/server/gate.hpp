@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/server/gate.hpp - decides when the replies of this node's primary may go to their clients.
+// seshat/sql/server/gate.hpp - holds back the primary's replies until they are safe to send.
 //
-// A reply leaves only if both are true after it was produced:
-// 1. The log has every commit that the server has shown (sql/postgres/early_commits.hpp).
-// 2. No other node has led. So no read is stale.
+// After PostgreSQL has produced a reply, the node checks two things before sending it:
+// 1. Every commit that PostgreSQL has made visible is in the Raft log
+//    (sql/postgres/early_commits.hpp).
+// 2. This node is still the leader, so the reply can't be stale.
 //
 // Threads: any. It may block its caller.
 #ifndef SESHAT_SQL_SERVER_GATE_HPP
@@ -44,8 +45,7 @@ class ReplyGate {
   }
 
   // Returns whether this node still leads in `term`; without a lease, it asks a majority. Seshat's
-  // own connections use this check instead of await_safe_to_reply() to avoid a deadlock: await_safe_to_reply() can wait
-  // for a commit, which can wait for a node that clones the database over such a connection.
+  // own connections use this check instead of await_safe_to_reply() to avoid a deadlock. await_safe_to_reply() may wait for a commit. That commit may need another node to finish its clone, and the clone uses one of Seshat's own connections.
   [[nodiscard]] bool confirm_leadership(sql::Term term, const std::atomic<bool>& is_ended) {
     if (group_.has_lease(term)) return true;
     const auto promise = std::make_shared<std::promise<bool>>();

@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/server/key_queries.hpp - answers commands about keys in the protocol of PostgreSQL.
+// seshat/sql/server/key_queries.hpp - answers Redis commands sent in the PostgreSQL protocol.
 //
-//   psql -d keys          HGETALL cart:7;                        any command about keys; SELECT 3
-//   seshat.call()         READ 0 x474554 x6b                     the database, and the words in hex
-//   seshat.at_commit()    AT_COMMIT 16384 731 4711 t 0 x44454c   first the fields of Outbox::AtCommitCall
+//   sender              example query                         format
+//   psql -d keys        HGETALL cart:7;                       a Redis command on keys, or SELECT n
+//   seshat.call()       READ 0 x474554 x6b                    database number, then command in hex
+//   seshat.at_commit()  AT_COMMIT 16384 731 4711 t 0 x44454c  Outbox::AtCommitCall, then as READ
 //
-// A reply is one column, with a row for each value. A value that is no UTF-8 is shown as \x and its
-// bytes in hex. For AT_COMMIT, the row is the shard of the command.
+// A reply has one column, with a row for each value. A value that is not valid UTF-8 is shown as \x
+// followed by its bytes in hex. The reply to AT_COMMIT is the id of the command's shard.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_SQL_SERVER_KEY_QUERIES_HPP

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/server/logins.hpp - decides who may stay connected after PostgreSQL has checked the password.
+// seshat/sql/server/logins.hpp - authorizes SQL clients after PostgreSQL's password check.
 //
-// PostgreSQL lets every user into every new database. Here, a user must own it, be an operator, or have
-// the privilege CONNECT by name.
+// PostgreSQL lets every user into every new database. Seshat is stricter: a user must own the
+// database, be an operator, or have an explicit grant of CONNECT.
 //
 // Any query can run code that the database's owner has written, for example in an index. That code
-// has the rights of the session. So in the database of a user, an operator's session belongs to a
-// stand-in: a role with only the owner's rights. It needs no password, and the node refuses it to
-// clients.
+// has the rights of the session. So in a user's database, an operator's session runs under a
+// stand-in role, which has only the owner's rights. A stand-in role has no password, so the node
+// does not let clients log in with it directly.
 //
 // Threads: any. Queries block, and share one connection to this node's server.
 #ifndef SESHAT_SQL_SERVER_LOGINS_HPP
@@ -36,7 +36,7 @@ class LoginAuthorizer {
  public:
   // What the PostgreSQL role of a session is allowed to do.
   struct SessionRights {
-    std::uint64_t database_oid = 0;  // oid of the session's database
+    std::uint64_t database_oid = 0;
     bool may_connect = false;
     bool may_use_keys = false;
     // Whether the role may stay connected: neither the role nor its creator is locked out.
@@ -45,7 +45,7 @@ class LoginAuthorizer {
     // For an operator in a user's database: the role that the session must switch to, which has
     // only the rights of the database's owner. Empty for all other sessions.
     std::string stand_in_role = {};
-    std::string database_owner = {};  // owner of the session's database
+    std::string database_owner = {};
   };
 
   LoginAuthorizer(const postgres::PostgresHome& home, std::uint64_t max_connections)
@@ -113,7 +113,7 @@ class LoginAuthorizer {
 
   // Takes a connection slot for `user`. Returns false if none is free. A few spare slots are
   // reserved for users with fewer than two connections, so that one user can't take all slots.
-  // Only users that `seshat sql` has created (`is_managed_role`) get a spare slot.
+  // Only users that `seshat sql` has created (`is_managed`) get a spare slot.
   [[nodiscard]] bool try_acquire_client_slot(const std::string& user, bool is_managed) {
     const std::lock_guard lock(users_mutex_);
     const std::uint64_t spare =
@@ -129,7 +129,7 @@ class LoginAuthorizer {
   }
 
  private:
-  // Creates `rights.stand_in_role`, a login role with the rights of `rights.owner`, on the primary.
+  // Creates `rights.stand_in_role`, a login role with the rights of `rights.database_owner`, on the primary.
   // If a user has created a role of that name (possible since PostgreSQL 16), renames that role
   // first.
   [[nodiscard]] Result<void> create_stand_in_role(const SessionRights& rights) const {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/server/primary.hpp - what exists while this node's server is the primary.
+// seshat/sql/server/primary.hpp - the services that run only on the node with the primary.
 //
 // Threads: any. Functions block on the server.
 #ifndef SESHAT_SQL_SERVER_PRIMARY_HPP
@@ -55,7 +55,7 @@ class PrimaryServices {
   }
   // Checks the locales of the new databases that `condition` selects from pg_database, and opens
   // them to clients. If a node lacks a database's locale, the function drops that database and
-  // fails. The check follows CREATE DATABASE, because PostgreSQL can't be made to refuse a
+  // fails. The check runs only after CREATE DATABASE, because PostgreSQL can't be made to refuse a
   // locale.
   [[nodiscard]] Result<void> accept_new_databases(const std::string& condition,
                                                   const LocaleCheck& why_locale_unusable) {

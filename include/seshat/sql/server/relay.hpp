@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/server/relay.hpp - copies bytes between SQL clients and their servers, on shared event loops.
+// seshat/sql/server/relay.hpp - copies bytes between SQL clients and their servers.
 //
-//   await bytes ──> read ──> check ──────────────────────────────> write ──> await bytes ...
-//                              └── must wait: the session's thread ──┘ └── await room
+//   read ──> quick_check ── true ──────────────────────────────────┬──> write ──> read ...
+//                 └──────── false ──> slow_check (session thread) ─┘
 //
-// One wake-up of a loop serves all connections that are ready. The thread of a session sleeps, unless a
-// check has to wait or has much to do. It makes one check at a time.
+// Relays share a few event loops, so one wake-up serves all connections that are ready. Each
+// session also has its own thread. That thread sleeps until a check must block or take long, and
+// runs such checks one at a time.
 //
-// Bounds:  each direction holds the bytes of one read, and reads again when they are written.
-// Threads: a direction always waits for one thing, so one thread at a time works on it.
+// Bounds:  each direction buffers one read, and reads again only after writing those bytes.
+// Threads: a direction waits for one event at a time, so only one thread at a time works on it.
 #ifndef SESHAT_SQL_SERVER_RELAY_HPP
 #define SESHAT_SQL_SERVER_RELAY_HPP
 
@@ -179,8 +180,7 @@ class Relay {
     bool polls_on_session_thread_ = false;
   };
 
-  // Queues `direction` for a full check, because the quick check did not allow forwarding its
-  // bytes.
+  // Queues `direction`, so that the session's thread runs `slow_check` on its bytes.
   void queue_slow_check(Direction& direction) {
     const std::lock_guard lock(mutex_);
     slow_check_queue_.push_back(&direction);
@@ -194,7 +194,7 @@ class Relay {
     (&direction == &client_to_server_ ? have_requests_ended_ : have_replies_ended_) = true;
     state_changed_.notify_one();
   }
-  // Runs the queued blocking checks on the calling thread, until `has_ended` becomes true.
+  // Runs the queued slow checks on the calling thread, until `has_ended` becomes true.
   void run_slow_checks_until(const bool& has_ended) {
     for (std::unique_lock lock(mutex_);; lock.lock()) {
       state_changed_.wait(lock, [&] { return has_ended || !slow_check_queue_.empty(); });

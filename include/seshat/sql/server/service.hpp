@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/service.hpp - the implementation of sql.hpp.
 //
-//   sql::Group ── view, reports ──> the keeper's thread ──> postgres::Server, Primary
+//   sql::Group ── view, reports ──> supervisor thread ──> postgres::Server, PrimaryServices
 //                                         │ SharedStatus
-//   ports, tunnels ─────────────────> Sessions              SESHAT.SQL ──> Commands
+//   ports, tunnels ─────────────────> Sessions            SESHAT.SQL ──> AdminCommands
 //
-// Threads: the keeper's thread may wait for the disk and for PostgreSQL. While it does, the watchdog
-//          publishes in its place. The probe, the guard and the archive have a thread each. The event
-//          loop only leaves messages here.
+// Threads: the supervisor thread may block on the disk or on PostgreSQL. While it is blocked, a
+//          watchdog thread publishes the status instead. HealthProbe, SessionWatchdog and
+//          WalArchiver have a thread each. The event loop only delivers messages to this class.
 #ifndef SESHAT_SQL_SERVER_SERVICE_HPP
 #define SESHAT_SQL_SERVER_SERVICE_HPP
 
@@ -85,11 +85,11 @@ class Service final : public SqlServer, private sql::Group::Listener {
   }
 
  private:
-  // The pause between two calls of sql::PostgresSupervisor::step_supervisor() while the keeper is busy.
+  // The pause between two calls of sql::PostgresSupervisor::step() while the supervisor is busy.
   static constexpr std::chrono::milliseconds kBusyStepInterval{4};
-  // The pause between two calls of sql::PostgresSupervisor::step_supervisor(), so that WAL is written in batches.
+  // The pause between two calls of sql::PostgresSupervisor::step(), so that WAL is written in batches.
   static constexpr std::chrono::milliseconds kStepInterval{10};
-  // The longest wait for a wake-up before sql::PostgresSupervisor::step_supervisor() runs anyway.
+  // The longest wait for a wake-up before sql::PostgresSupervisor::step() runs anyway.
   static constexpr std::chrono::milliseconds kMaxStepInterval{100};
 
   // ---- sql::Group::Listener
@@ -141,14 +141,14 @@ class Service final : public SqlServer, private sql::Group::Listener {
     return !environment_.config.sql.replica_addr.empty();
   }
 
-  // ---- The keeper's thread
+  // ---- The supervisor thread
   void run_supervisor_loop();
-  // Runs one sql::PostgresSupervisor::step_supervisor(), and publishes the new SQL status.
+  // Runs one sql::PostgresSupervisor::step(), and publishes the new SQL status.
   void step_supervisor(sql::PostgresSupervisor& keeper, const postgres::Server& server);
   // Fills `report` with PostgreSQL's version and the installed extensions and locales.
   void describe_installation(sql::Report& report, const postgres::Installation& installation);
 
-  // ---- The keeper's thread or the watchdog
+  // ---- The supervisor thread or the watchdog thread
   void start_periodic_threads();
   // Shares the current status with the SQL sessions, and sends this node's report to its peers.
   void publish_status();
@@ -172,7 +172,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
       home_, environment_.config.limits.min_free_disk_mb << 20, logger_};
   postgres::WalArchiver wal_archiver_{environment_.config.sql.archive_dir, environment_.group,
                                       logger_};
-  // Whether an operator has asked to clone this node's PostgreSQL standby afresh.
+  // Whether an operator has asked to clone this node's PostgreSQL replica again.
   std::atomic<bool> is_clone_requested_{false};
   // Whether a restart of the PostgreSQL primary was requested.
   std::atomic<bool> is_restart_requested_{false};
@@ -187,10 +187,9 @@ class Service final : public SqlServer, private sql::Group::Listener {
   AdminCommands admin_commands_{{home_, status_, clock_, [this] { is_clone_requested_ = true; }}};
   ThreadPool admin_thread_pool_;
 
-  // Only the thread that runs the sql::PostgresSupervisor uses the members from here to the next blank line.
+  // Only the supervisor thread uses the members from here to the next blank line.
   std::shared_ptr<PrimaryServices> primary_services_;
-  bool needs_restore_file_cleanup_ =
-      true;  // the backup file left by `seshat restore` may still exist
+  bool needs_restore_file_cleanup_ = true;  // `seshat restore` may have left its file
   // The names of the installed PostgreSQL extensions, separated by spaces.
   std::string installed_extensions_;
   std::uint64_t next_extensions_scan_ms_ = 0;
@@ -199,10 +198,9 @@ class Service final : public SqlServer, private sql::Group::Listener {
   std::uint64_t next_locales_scan_ms_ = 0;
 
   std::mutex publish_mutex_;  // guards the members of this block
-  // The status after the last sql::PostgresSupervisor::step_supervisor(). It contains only this node's report.
+  // The status after the last sql::PostgresSupervisor::step(). It contains only this node's report.
   Status last_step_status_;
   std::atomic<std::uint64_t> last_step_ms_{0};
-  // The status report that was last sent to the other nodes.
   sql::Report last_sent_report_;
   std::uint64_t next_report_ms_ = 0;
   std::string last_logged_problem_;
@@ -211,7 +209,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
   std::mutex supervisor_mutex_;  // guards the next four members
   sql::Reports peer_reports_;    // latest reports of the other nodes
   bool has_new_reports_ = false;
-  // Whether the keeper's thread should wake up and call sql::PostgresSupervisor::step_supervisor().
+  // Whether the supervisor thread should wake up and call sql::PostgresSupervisor::step().
   bool needs_supervisor_step_ = false;
   bool is_stopping_ = false;
   std::condition_variable supervisor_wakeup_;
@@ -305,7 +303,7 @@ inline void Service::run_supervisor_loop() {
   if (primary_services_) primary_services_->outbox.stop();
 }
 
-// Calls `keeper.step_supervisor()` once, creates or destroys `primary_services_` to match PostgreSQL's role, and
+// Calls `keeper.step()` once, creates or destroys `primary_services_` to match PostgreSQL's role, and
 // publishes the new status. The primary serves clients only while its Outbox runs, because the
 // Outbox must see every call of at_commit.
 inline void Service::step_supervisor(sql::PostgresSupervisor& keeper,
@@ -413,7 +411,7 @@ inline void Service::publish_status() {
 }
 
 // Transfers leadership if this node's PostgreSQL hangs. A primary counts as hung if its health
-// probe keeps failing. Any other server counts as hung if it blocks sql::PostgresSupervisor::step_supervisor(). A hung
+// probe keeps failing. Any other server counts as hung if it blocks sql::PostgresSupervisor::step(). A hung
 // primary is also restarted: at once if another node can take over, otherwise after
 // kRestartAfterHangMs.
 inline void Service::replace_hung_server(const Status& now, const sql::Reports& reports,

@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/session.hpp - one connection of a PostgreSQL client.
 //
-//   first packets: TLS, then a startup or a request to cancel
+//   first packets: optional TLS, then a startup message or a cancel request
 //       │
-//       ├── this node has the primary ──> who may log in ──> its socket; replies pass ReplyGate
-//       ├── another node has it ────────> a tunnel, and there another Session
-//       └── sql.replica_addr ───────────> who may log in ──> this node's replica
+//       ├── this node has the primary ──> authorize ──> local primary; replies pass ReplyGate
+//       ├── another node has it ────────> tunnel ─────> a second Session on that node
+//       └── sql.replica_addr ───────────> authorize ──> local replica
 //
-// PostgreSQL checks passwords and answers all queries. The session copies the bytes, and holds the
-// reply to a commit until its commands of at_commit have run.
+// PostgreSQL checks passwords and answers all queries. The session copies the bytes. It holds back
+// the reply to a COMMIT until the Redis commands queued with seshat.at_commit() have run.
 //
-// Threads: a session has a thread for its login and for all that waits. A Relay copies the bytes. Any
-//          thread may call the functions after run().
+// Threads: each session has a thread for the login and other blocking work. A Relay copies the
+//          bytes. Any thread may call the public functions that are declared below run().
 #ifndef SESHAT_SQL_SERVER_SESSION_HPP
 #define SESHAT_SQL_SERVER_SESSION_HPP
 
@@ -169,7 +169,7 @@ class Session {
   // The time limit for sending a fatal error to the client before the session closes.
   static constexpr std::uint64_t kFinalErrorTimeoutMs = 1'000;
   static constexpr std::uint64_t kLoginTimeoutMs = 60'000;
-  static constexpr std::size_t kMaxLoginMessageBytes = 64 << 10;  // size limit of one login message
+  static constexpr std::size_t kMaxLoginMessageBytes = 64 << 10;
 
   // How long a new client waits for a server to become available, as during an election.
   static constexpr std::chrono::milliseconds kServerWaitTimeout{3'000};
@@ -180,7 +180,7 @@ class Session {
             "the primary has changed or can't be reached: connect again. A COMMIT that was "
             "under way may have succeeded"};
   }
-  // Builds PostgreSQL's error cannot_connect_error (57P03) with the message `why`.
+  // Builds PostgreSQL's error cannot_connect_now (57P03) with the message `why`.
   [[nodiscard]] static FatalError cannot_connect_error(const std::string& why) {
     return {"57P03", why + "; see `seshat sql status`"};
   }
@@ -200,8 +200,7 @@ class Session {
     const std::lock_guard lock(mutex_);
     if (!is_ended_) disconnect_deadline_ms_ = at_ms;
   }
-  // Opens the new databases that the SQL `condition` selects to clients, after checking their
-  // locales; see Primary::accept_new_databases().
+  // Checks the locales of the new databases that match the SQL `condition`, and lets clients connect to those databases. See PrimaryServices::accept_new_databases().
   [[nodiscard]] Result<void> accept_new_databases(const std::string& condition) const {
     return primary_services_->accept_new_databases(
         condition, [now = environment_.status.current()](const std::string& locale) {
@@ -215,7 +214,6 @@ class Session {
   // Chooses the PostgreSQL server for this client, on this node or the leader, and connects to it.
   [[nodiscard]] MaybeError connect_to_server();
   [[nodiscard]] MaybeError prepare_startup_parameters();
-  // Forwards the client's cancel request to the server.
   [[nodiscard]] MaybeError forward_cancel_request();
   // Serves a connection through which Seshat's SQL functions access Redis keys.
   [[nodiscard]] MaybeError serve_sql_functions();
@@ -233,7 +231,7 @@ class Session {
   // The next three functions decide whether the Relay may forward bytes. Only the last may block.
   [[nodiscard]] bool can_forward_request_now(std::string_view bytes);
   [[nodiscard]] bool try_approve_replies(std::string_view bytes);
-  // Waits until PostgreSQL's reply `bytes` may go to the client. Returns false if they never may.
+  // Waits until PostgreSQL's reply `bytes` may go to the client. Returns false if the bytes must never be sent.
   [[nodiscard]] bool await_replies_approved(std::string_view& bytes);
   // Classifies a message from PostgreSQL, for example as a possible commit.
   [[nodiscard]] static ReplyKind classify_reply(const pgwire::MessageScanner& reply);
@@ -258,7 +256,7 @@ class Session {
   postgres::Oid database_oid_ = 0;
   std::string login_error_;  // why the login has failed, for the node's log
   LoginAuthorizer::SessionRights rights_;
-  // The user for whom Logins counts this connection towards the connection limits, if any.
+  // The user for whom LoginAuthorizer counts this connection towards the connection limits, if any.
   std::optional<std::string> user_holding_slot_;
   // The last bytes that the client sent, kept to find a keyword that is split across two reads.
   std::string previous_request_tail_;
@@ -281,8 +279,7 @@ class Session {
   // Where the session's traffic goes, such as the local primary or a tunnel to another node.
   Route route_ = Route::kNone;
   Term term_;
-  std::shared_ptr<PrimaryServices>
-      primary_services_;  // null unless the session uses this node's primary
+  std::shared_ptr<PrimaryServices> primary_services_;  // set only for Route::kPrimary
   std::shared_ptr<Pipe> server_pipe_;
   std::uint64_t disconnect_deadline_ms_;  // when close_if_stale() disconnects the client; 0: never
 };
@@ -484,8 +481,7 @@ inline Session::MaybeError Session::prepare_startup_parameters() {
                       "connections for replication are for Seshat itself; see `seshat backup`"};
   }
   // Override post_auth_delay: during that delay, a backend holds its connection slot even if its
-  // client has left. Parameters are sent in sorted order, so this lower-case name overrides any
-  // other capitalization that the client has used.
+  // client has left. The client may have set it too, with upper-case letters. Those sort first, so this lower-case name is sent last and wins.
   parameters["post_auth_delay"] = "0";
   if (uses_keys_database_) parameters["database"] = "postgres";
   if (connection_.endpoint_kind == EndpointKind::kReplicaPort && route_ == Route::kPrimary) {

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/sessions.hpp - accepts connections, and owns their sessions.
 //
-// Bounds:  sql.max_connections clients and a few more. When there are that many, a connection that
-//          has not logged in makes room. Logins limits those that have.
-// Threads: a thread of its own accepts connections. Any thread may call the rest.
+// Bounds:  at most sql.max_connections clients, plus a small reserve. At that limit, a new client
+//          displaces one that has not logged in yet. LoginAuthorizer limits logged-in clients.
+// Threads: a dedicated thread accepts connections. Any thread may call the public functions.
 #ifndef SESHAT_SQL_SERVER_SESSIONS_HPP
 #define SESHAT_SQL_SERVER_SESSIONS_HPP
 
@@ -70,7 +70,7 @@ class Sessions {
   // Starts a session for a new connection, or refuses it if there are too many. Seshat's own
   // connections do not count towards the limit.
   void start_session(Session::NewConnection connection);
-  // Removes ended sessions, and calls Session::close_stale_sessions() on the others. Call it for each new status.
+  // Removes ended sessions, and calls Session::close_if_stale() on the others. Call it for each new status.
   void close_stale_sessions(const Status& now) {
     const std::lock_guard lock(mutex_);
     remove_ended_sessions();
@@ -83,7 +83,7 @@ class Sessions {
   // Returns the number of client connections, including those that other nodes forward to this one.
   [[nodiscard]] std::size_t client_session_count() const { return client_session_count_; }
 
-  // Returns whether any client is connected to this node's PostgreSQL standby.
+  // Returns whether any client is connected to this node's PostgreSQL replica.
   [[nodiscard]] bool has_replica_clients() {
     const std::lock_guard lock(mutex_);
     return std::ranges::any_of(running_sessions_, [](const auto& each) {
@@ -103,7 +103,6 @@ class Sessions {
   [[nodiscard]] Result<void> listen_on_tcp(const std::string& addr, const std::string& key,
                                            EndpointKind endpoint_kind);
   void accept_client(Acceptors::Socket& socket, EndpointKind endpoint_kind);
-  // Enables TCP keepalive on `socket`.
   void enable_tcp_keepalive(Acceptors::Socket& socket) const;
   // The next two functions require that `mutex_` is held.
   void remove_ended_sessions();

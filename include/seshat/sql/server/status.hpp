@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/server/status.hpp - what the keeper's thread tells the threads of clients and operators.
+// seshat/sql/server/status.hpp - the SQL status that the supervisor shares with other threads.
 //
 // Threads: any.
 #ifndef SESHAT_SQL_SERVER_STATUS_HPP

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/tls_pipe.hpp - TLS around another Pipe, for a client that has asked for it.
 //
-// Threads: as for every Pipe. The first read() does the handshake; do the rest only after it.
+// Threads: as for every Pipe. Call read() first, because it does the handshake.
 #ifndef SESHAT_SQL_SERVER_TLS_PIPE_HPP
 #define SESHAT_SQL_SERVER_TLS_PIPE_HPP
 

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/tunnels.hpp - carries SQL connections from any node to the leader.
 //
-// A tunnel is a Pipe over the connections between nodes, so it needs no port, and has their secret
-// and their TLS. These connections may lose messages. Each message has a number, and a tunnel ends
-// when one is missing, as a TCP connection would end.
+// A tunnel is a Pipe that runs over the existing connections between nodes. So it needs no port of
+// its own, and shares their authentication and TLS. These connections may lose messages. Each
+// message therefore has a sequence number, and a gap in the numbers closes the tunnel.
 //
 // Bounds:  a writer waits while kWindowBytes are unread at the other end.
 // Threads: any. The event loop calls receive() and on_node_disconnected().
@@ -205,8 +205,7 @@ class Tunnel final : public postgres::Pipe {
   const NodeId peer_;
   const std::uint64_t id_;
   const Clock& clock_;
-  std::string
-      last_read_buffer_;  // the bytes that the last read returned; only the reader uses them
+  std::string last_read_buffer_;  // backs the view that the last read returned
 
   std::mutex mutex_;  // guards the members below
   std::condition_variable state_changed_;

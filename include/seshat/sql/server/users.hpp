@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/users.hpp - the users that `seshat sql` makes, lists, locks and removes.
 //
-// Users can make databases, and from PostgreSQL 16 on also roles, under any free name. Nothing here
-// adopts such a thing, because its maker would keep control of it.
+// Users can create databases under any free name; from PostgreSQL 16 on, they can also create
+// roles. `seshat sql` never reuses such a database or role for a new user, because its creator
+// would keep control of it.
 //
-// Threads: one owner. Every function blocks on the primary, and returns a text for the operator.
+// Threads: one owner. Every function blocks until the primary answers.
 #ifndef SESHAT_SQL_SERVER_USERS_HPP
 #define SESHAT_SQL_SERVER_USERS_HPP
 
@@ -24,7 +25,7 @@
 
 namespace seshat::sql_server {
 
-// Creates, lists, locks and removes PostgreSQL users for `seshat sql`.
+// Creates, lists, locks and removes PostgreSQL users for `seshat sql`. Each change returns a message for the operator.
 class Users {
  public:
   using Connection = postgres::Connection;
@@ -36,8 +37,7 @@ class Users {
   Users(Connection& primary, OpenDatabase open, std::uint32_t major)
       : primary_connection_(primary), open_database_(std::move(open)), major_version_(major) {}
 
-  // upsert_database_owner() creates a database owner, upsert_reader() creates a read-only user, and
-  // upsert_operator() creates an operator. If the user already exists, they change its password.
+  // Creates a user who owns a database of the same name, or changes that user's password.
   [[nodiscard]] Result<std::string> upsert_database_owner(const std::string& name,
                                                           const std::string& password);
   // Creates or updates a user who may only read `database`.
@@ -90,7 +90,6 @@ class Users {
   [[nodiscard]] static std::string role_oid_sql(const std::string& role) {
     return postgres::quote_sql(quote_identifier(role)) + "::regrole";
   }
-  // Quotes `name` as an SQL identifier.
   [[nodiscard]] static std::string quote_identifier(const std::string& name) {
     return postgres::quote_sql(name, '"');
   }
@@ -332,9 +331,7 @@ inline Result<std::string> Users::set_membership(const std::string& name, const 
 
 // Revokes `role` from the user `name`. REVOKE alone is not enough: a session keeps a role after
 // SET ROLE, and a function keeps the rights of its owner. So the user's sessions are also ended,
-// and the objects that seshat_keys owns are reassigned. The user is locked out meanwhile, because
-// a session could create another such function, and a function could give a new session the
-// rights.
+// and the objects that seshat_keys owns are reassigned. The user is locked out during these steps. Otherwise it could log in between them, and use a remaining function to regain the rights.
 inline Result<void> Users::revoke_role(const std::string& role, const std::string& name) {
   if (const Result<std::string> role_oids = dependent_roles_of(name); !role_oids)
     return role_oids.error();
