@@ -168,7 +168,7 @@ namespace detail {
   return names;
 }
 
-[[nodiscard]] inline const SettingDefinition* find_key_by_flag(std::string_view flag) {
+[[nodiscard]] inline const SettingDefinition* find_setting_by_flag(std::string_view flag) {
   const auto is_flag = [flag](const SettingDefinition& key) { return key.flag == flag; };
   const auto found = std::ranges::find_if(setting_definitions(), is_flag);
   if (found != setting_definitions().end()) return &*found;
@@ -310,8 +310,8 @@ class SettingsReader {
     }
     std::vector<RuleViolation> broken = derive_memory_settings(result_.config, given_keys_);
     if (!is_file_unreadable_) {
-      report_broken_rules(std::move(broken));
-      report_broken_rules(find_rule_violations(result_.config, given_keys_));
+      report_rule_violations(std::move(broken));
+      report_rule_violations(find_rule_violations(result_.config, given_keys_));
     }
     if (result_.problems.empty()) {
       result_.config.admin.has_explicit_addr = given_keys_.contains("admin.http_addr") ||
@@ -351,7 +351,7 @@ class SettingsReader {
         read_value_flag(name, argument.substr(equals + 1));
       } else if (i + 1 < arguments.size() && !is_flag(arguments[i + 1])) {
         read_value_flag(name, arguments[++i]);
-      } else if (name == kConfigFlag || find_key_by_flag(name) != nullptr) {
+      } else if (name == kConfigFlag || find_setting_by_flag(name) != nullptr) {
         add_error("", {name}, "", "needs a value: " + name + " VALUE");
       } else {
         read_value_flag(name, "");
@@ -381,7 +381,7 @@ class SettingsReader {
     if (name == kConfigFlag) {
       if (value.empty()) add_error("", {name}, "", "needs the name of a file");
       file_path_ = value;
-    } else if (const SettingDefinition* key = find_key_by_flag(name)) {
+    } else if (const SettingDefinition* key = find_setting_by_flag(name)) {
       setting_flags_.push_back({key, name, value});
     } else {
       const auto near = closest_match(name, flag_names());
@@ -640,7 +640,7 @@ class SettingsReader {
         {location.source, location.line, std::string(key), std::move(value), std::move(what)});
   }
 
-  void report_broken_rules(std::vector<RuleViolation> broken) {
+  void report_rule_violations(std::vector<RuleViolation> broken) {
     for (RuleViolation& rule : broken) {
       if (invalid_keys_.contains(without_subscript(rule.key)) ||
           invalid_keys_.contains(rule.related_key))
@@ -745,7 +745,7 @@ inline void append_flag_help(std::string& out, std::string_view flag, std::strin
 
 // Appends the --help entry of a setting: its name and default ("lease_ms = 250"), and on the next
 // line its description and valid values.
-inline void append_key_help(std::string& out, const SettingDefinition& key) {
+inline void append_setting_help(std::string& out, const SettingDefinition& key) {
   const std::string value = format_value(key.get(Config{}));
   const bool is_set = !value.empty() && value != "\"\"";
   out.append("  ").append(key.name()).append(is_set ? " = " + value : " (not set)");
@@ -773,7 +773,7 @@ inline std::string help_text(std::string_view program, std::string_view extra_us
   for (const std::string_view section : config::section_names()) {
     out += "\n[" + std::string(section) + "]\n";
     for (const config::SettingDefinition& key : config::setting_definitions()) {
-      if (key.section() == section) config::detail::append_key_help(out, key);
+      if (key.section() == section) config::detail::append_setting_help(out, key);
     }
   }
   return out;

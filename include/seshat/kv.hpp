@@ -261,7 +261,7 @@ inline std::string limit_error_text(std::int64_t limit, const Command* command,
       return too_large_text(TooLarge::kValue, limits) + undone;
     case Outcome::kChannelTooLarge:
       return std::string(kChannelTooLargeError) + undone;
-    case Outcome::kPatternTooSlowError:
+    case Outcome::kPatternTooSlow:
       return std::string(kPatternTooSlowError) + undone;
     case Outcome::kReplyTooLarge:
       return error_with_reason(std::string(kReplySizeLimitReason));
@@ -480,7 +480,7 @@ inline void undo_if_limit_error(const CommandToApply& to_apply, std::string_view
       {"ERR key too large", Outcome::kKeyTooLarge},
       {"ERR value too large", Outcome::kValueTooLarge},
       {kChannelTooLargeError, Outcome::kChannelTooLarge},
-      {kPatternTooSlowError, Outcome::kPatternTooSlowError},
+      {kPatternTooSlowError, Outcome::kPatternTooSlow},
       {"ERR reply too large", Outcome::kReplyTooLarge}};
   for (const auto& [text, limit] : kLimitsByErrorPrefix) {
     if (reply.substr(1).starts_with(text)) to_apply.keys.mark_limit_exceeded(limit);

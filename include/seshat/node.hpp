@@ -222,11 +222,11 @@ class Node final : public LocalNode, private LeadershipObserver {
   WriteLimits write_limits_{config_, cluster_};
   // Exchanges Pub/Sub messages with the other nodes.
   PubSubRelay pubsub_relay_{cluster_.id(), clock_, cluster_};
-  ShardChangeNotifier shard_reports_{
+  ShardChangeNotifier shard_change_notifier_{
       groups_, cluster_, pubsub_relay_, clock_,
       config_.client.on_follower == Config::FollowerRequestPolicy::kRedirect};
   ClientStore store_{{config_, clock_, lifecycle_, write_limits_, groups_, pubsub_relay_, *storage_,
-                      cluster_, *snapshot_exchange_, shard_reports_, post_to_loop_},
+                      cluster_, *snapshot_exchange_, shard_change_notifier_, post_to_loop_},
                      raft_recorder_,
                      random_seed_,
                      environment_.random() >> 1};
@@ -248,8 +248,8 @@ class Node final : public LocalNode, private LeadershipObserver {
   DivergenceDetector divergence_detector_{logger_};
   // Passes events from other threads to the event loop.
   Inbox inbox_{{mailbox_, callbacks_, clock_, lifecycle_, groups_, cluster_, *snapshot_exchange_,
-                forwarding_, pubsub_relay_, shard_reports_, round_trip_times_, sql_group_.get(),
-                logger_, [this] { refresh_placement(); },
+                forwarding_, pubsub_relay_, shard_change_notifier_, round_trip_times_,
+                sql_group_.get(), logger_, [this] { refresh_placement(); },
                 std::bind_front(&Node::fail_fatally, this)}};
   node_info::LiveNodeView view_{{config_, clock_, *storage_, cluster_, groups_, *snapshot_exchange_,
                                  forwarding_, *background_save_, round_trip_times_,
@@ -337,10 +337,11 @@ inline std::unique_ptr<SqlGroup> Node::make_sql_group() {
 inline Group& Node::make_group(const GroupInfo& info) {
   if (info.kind == GroupKind::kSql) return *sql_group_;
   raft::require(info.kind == GroupKind::kData, "the map has a group of an unknown kind");
-  Shard& shard = groups_.make_shard(info.id, {*storage_, clock_, cluster_.membership(),
-                                              post_to_loop_, [this](GroupId group, auto events) {
-                                                shard_reports_.distribute_events(group, events);
-                                              }});
+  Shard& shard = groups_.make_shard(
+      info.id,
+      {*storage_, clock_, cluster_.membership(), post_to_loop_, [this](GroupId group, auto events) {
+         shard_change_notifier_.distribute_events(group, events);
+       }});
   shard.set_key_event_classes(key_event_classes_);
   return shard;
 }
@@ -454,7 +455,7 @@ inline void Node::tick() {
 inline void Node::refresh_placement() {
   for (const GroupId id : cluster_.placement().refresh_shard_states()) {
     forwarding_.on_leadership_changed(id);
-    shard_reports_.on_placement_changed(id);
+    shard_change_notifier_.on_placement_changed(id);
     if (!cluster_.placement().has_replica(id)) groups_.replica(id).refuse_waiting_requests();
   }
 }
@@ -493,7 +494,7 @@ inline void Node::log_status_changes() {
 inline void Node::tick_placement() {
   Placement& placement = cluster_.placement();
   refresh_placement();
-  shard_reports_.tick();
+  shard_change_notifier_.tick();
   for (const auto& shard : groups_.shards()) {
     if (!lifecycle_.is_stopping)
       placement.apply_leader_preference(shard->replica(), shard->last_applied_time_ms() == 0);
@@ -521,7 +522,7 @@ inline void Node::send_status() {
   status.move = move_runner_.sender_report();
   status.move_room_bytes = move_runner_.local_usable_disk_bytes();
   status.disk_has_stalled = now_ms < leadership_cooldown_end_ms_;
-  shard_reports_.fill_status(status);
+  shard_change_notifier_.fill_status(status);
   cluster_.placement().on_peer_status(cluster_.id(), status);
   // Stop this node if its data differs from the other replicas: it must not serve reads or lead.
   const auto why =
@@ -541,8 +542,8 @@ inline void Node::end_loop_iteration() {
   forwarding_.flush_reads();
   cluster_.refresh_hello_and_voting();
   cluster_.log_lost_entries();
-  shard_reports_.end_loop_iteration();
-  if (shard_reports_.take_status_changed() || is_status_dirty_) send_status();
+  shard_change_notifier_.end_loop_iteration();
+  if (shard_change_notifier_.take_status_changed() || is_status_dirty_) send_status();
   if (network_) network_->flush();
   for (const auto& [id, replica] : groups_.replicas()) {
     const raft::Raft& raft = replica->raft();

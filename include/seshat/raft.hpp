@@ -922,7 +922,7 @@ class Raft {
 
   // Members that have lost entries that they had acknowledged
   // Returns whether `reply` proves that the peer has lost acknowledged entries.
-  [[nodiscard]] static bool shows_forgetting(const Peer& peer, const AppendEntriesReply& reply);
+  [[nodiscard]] static bool proves_lost_entries(const Peer& peer, const AppendEntriesReply& reply);
   void restart_replication(std::uint64_t now_ms, Peer& peer, const AppendEntriesReply& reply);
   // Records that this node has lost entries, and must not vote until its log reaches `to`.
   void begin_catch_up(Position to);
@@ -1894,7 +1894,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   count_round(now_ms);
   if (reply.success) {
     advance_match(peer, reply);
-  } else if (shows_forgetting(peer, reply)) {
+  } else if (proves_lost_entries(peer, reply)) {
     restart_replication(now_ms, peer, reply);
   } else if (reply.is_empty && peer.match_index == Index{}) {
     request_snapshot_for_empty_peer(peer, reply);
@@ -2183,7 +2183,7 @@ inline void Raft::request_snapshot_for_empty_peer(Peer& peer, const AppendEntrie
 //
 //   leader                                                member
 //   match_index is 90      ── heartbeat ───────────────>  its log ends at 40
-//   shows_forgetting()     <── refusal ─────────────────
+//   proves_lost_entries()     <── refusal ─────────────────
 //   restart_replication()  ── catch_up_index ──────────>  begin_catch_up(): it does not vote
 //                          ── entries, or a snapshot ──>  end_catch_up_if_done()
 //
@@ -2192,7 +2192,7 @@ inline void Raft::request_snapshot_for_empty_peer(Peer& peer, const AppendEntrie
 // Returns whether a refusal proves that the peer has lost entries that it acknowledged. The refusal
 // must answer a round that was sent after the acknowledgement arrived; otherwise it may just be a
 // delayed message.
-inline bool Raft::shows_forgetting(const Peer& peer, const AppendEntriesReply& reply) {
+inline bool Raft::proves_lost_entries(const Peer& peer, const AppendEntriesReply& reply) {
   return reply.rejected_index != Index{} && reply.rejected_index <= peer.match_index &&
          reply.round > peer.match_round;
 }

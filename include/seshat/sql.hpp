@@ -22,8 +22,8 @@
 #include "seshat/base/result.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/sql/group.hpp"
-#include "seshat/sql/keys.hpp"
 #include "seshat/sql/metrics.hpp"
+#include "seshat/sql/redis_bridge.hpp"
 #include "seshat/tls.hpp"
 
 namespace seshat {

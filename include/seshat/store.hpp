@@ -78,11 +78,11 @@
 #include "seshat/base/histogram.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
-#include "seshat/base/work_pool.hpp"
+#include "seshat/base/thread_pool.hpp"
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/cluster/state_machine.hpp"
 #include "seshat/config/keys.hpp"
-#include "seshat/config/memory_shares.hpp"
+#include "seshat/config/memory_budget.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
@@ -355,11 +355,11 @@ class Store final : public Storage {
     round.log_compactions = take_ready_log_compactions({});
     if (write_log(round)) record_synced_sequence(sync_and_report(round));
   }
-  // Adds `new_cuts` to the waiting log compactions. Removes and returns the compactions that may
+  // Adds `new_compactions` to the waiting log compactions. Removes and returns the compactions that may
   // run now, because the changes of their entries are in RocksDB.
   [[nodiscard]] std::vector<LogCompaction> take_ready_log_compactions(
-      std::vector<LogCompaction> new_cuts) {
-    for (LogCompaction& cut : new_cuts) {
+      std::vector<LogCompaction> new_compactions) {
+    for (LogCompaction& cut : new_compactions) {
       cut.last_index = std::min(cut.last_index, Index{cut.group->applied_index});
       pending_log_compactions_.push_back(cut);
     }

@@ -7,7 +7,7 @@
 #include "seshat/store/database.hpp"
 #include "seshat/store/group.hpp"
 
-namespace seshat::tests::state_check_test {
+namespace seshat::tests::divergence_detector_test {
 namespace {
 
 // Changes the value of a string in the database of a node that was stopped with SIGTERM.
@@ -69,4 +69,4 @@ TEST_CASE("a node whose data differs from that of the others stops, and does not
 }
 
 }  // namespace
-}  // namespace seshat::tests::state_check_test
+}  // namespace seshat::tests::divergence_detector_test

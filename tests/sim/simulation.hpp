@@ -65,7 +65,7 @@ struct Options {
   Recording* recording = nullptr;     // null: the run is not recorded
   std::uint64_t delivers_packet = 0;  // this one will not be lost; 0: none
   // The disk of this node loses all values. Only the comparison between the nodes
-  // (node/state_check.hpp) can notice this. 0: none.
+  // (node/divergence_detector.hpp) can notice this. 0: none.
   NodeId loses_values = {};
 };
 

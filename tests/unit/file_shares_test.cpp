@@ -1,5 +1,5 @@
 // How the limit of open files is divided.
-#include "seshat/config/file_shares.hpp"
+#include "seshat/config/open_file_budget.hpp"
 
 #include <cstddef>
 

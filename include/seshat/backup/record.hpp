@@ -395,9 +395,9 @@ inline void append_element(RecordType type, const Element& element, std::string&
 // is_damaged().
 class Unpacker {
  public:
-  // Reads from `packed`. Calls of read_bytes() beyond `max_takes` fail, which bounds the work.
-  explicit Unpacker(std::string_view packed, std::uint64_t max_takes = ~std::uint64_t{0})
-      : unread_bytes_(packed), max_reads_(max_takes) {}
+  // Reads from `packed`. Calls of read_bytes() beyond `max_reads` fail, which bounds the work.
+  explicit Unpacker(std::string_view packed, std::uint64_t max_reads = ~std::uint64_t{0})
+      : unread_bytes_(packed), max_reads_(max_reads) {}
   // Returns how often read_bytes() was called, as a measure of work.
   [[nodiscard]] std::uint64_t read_count() const { return read_count_; }
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }

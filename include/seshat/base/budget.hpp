@@ -110,8 +110,8 @@ class BudgetedRows : public Rows {
 // A read-only view of a map that refuses further reads once they exceed a work limit.
 class BudgetedMap final : public BudgetedRows<const OrderedMap> {
  public:
-  BudgetedMap(const OrderedMap& map, std::uint64_t max_work_bytes)
-      : BudgetedRows(map, {.work_units = max_work_bytes}) {}
+  BudgetedMap(const OrderedMap& map, std::uint64_t max_work_units)
+      : BudgetedRows(map, {.work_units = max_work_units}) {}
 
   [[nodiscard]] Lookup get_many(std::span<const std::string> keys,
                                 const VisitRow& visit) const override {

@@ -29,7 +29,7 @@ enum class Lookup : std::uint8_t {
   // The key has expired by the leader's clock, but not yet by the time recorded in the Raft log.
   // The read must wait for a new log entry (see ReadTimes).
   kExpiryPending,
-  // The key is locked, or has moved to another shard (see kv/shards/guard.hpp).
+  // The key is locked, or has moved to another shard (see kv/shards/access_state.hpp).
   kLockedOrMoved,
 };
 

@@ -48,7 +48,7 @@
 #include "seshat/cli/findings.hpp"
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/config/credentials.hpp"
-#include "seshat/config/file_shares.hpp"
+#include "seshat/config/open_file_budget.hpp"
 #include "seshat/kv/leader_clock.hpp"
 #include "seshat/peer/network.hpp"
 #include "seshat/resp.hpp"

@@ -344,7 +344,7 @@ class Replica {
   // have replaced that proposal.
   [[nodiscard]] bool has_lost_leadership() const {
     const bool leading = raft_.is_leader();
-    if (was_leader_ && (!leading || raft_.current_term() != term_at_last_pump_)) return true;
+    if (was_leader_ && (!leading || raft_.current_term() != last_seen_term_)) return true;
     if (proposals_.empty()) return false;
     return !leading || proposals_.front().term != raft_.current_term();
   }
@@ -364,8 +364,8 @@ class Replica {
   std::uint64_t leader_change_count_ = 0;
 
   // The leadership state at the end of the last process_ready()
-  Term term_at_last_pump_;
-  NodeId leader_at_last_pump_;
+  Term last_seen_term_;
+  NodeId last_seen_leader_;
   // The most recent known leader. It is kept while the group has no leader.
   NodeId last_leader_;
   bool was_leader_ = false;
@@ -381,7 +381,7 @@ inline Replica::Replica(GroupId group, raft::Config config, raft::Restored resto
       request_timeout_ms_(request_timeout_ms),
       dependencies_(environment),
       raft_(std::move(config), std::move(restored), dependencies_.clock.now_ms()),
-      term_at_last_pump_(raft_.current_term()) {}
+      last_seen_term_(raft_.current_term()) {}
 
 inline Index Replica::propose(std::string data, Waiter& waiter) {
   if (has_disk_failed_) {
@@ -511,15 +511,15 @@ inline void Replica::expire_requests() {
 inline void Replica::check_leadership_change() {
   const bool lost = has_lost_leadership();
   const bool leading = raft_.is_leader();
-  const bool changed = leading != was_leader_ || raft_.leader() != leader_at_last_pump_ ||
-                       raft_.current_term() != term_at_last_pump_;
+  const bool changed = leading != was_leader_ || raft_.leader() != last_seen_leader_ ||
+                       raft_.current_term() != last_seen_term_;
   was_leader_ = leading;
   if (raft_.leader() != NodeId{} && raft_.leader() != last_leader_) {
     last_leader_ = raft_.leader();
     ++leader_change_count_;
   }
-  leader_at_last_pump_ = raft_.leader();
-  term_at_last_pump_ = raft_.current_term();
+  last_seen_leader_ = raft_.leader();
+  last_seen_term_ = raft_.current_term();
   if (lost) fail_all_waiting();
   if (changed && has_listener()) report_event(RaftEvent::Kind::kLeaderChanged, {}, {});
   if (changed) dependencies_.observer.on_leadership_changed(group_);

@@ -59,7 +59,7 @@ struct Outcome {
     kNone = 3,      // a transaction was not executed, because a watched key has changed
     kTooLarge = 4,  // a transaction was not executed, because it would exceed a Limit
     // The operation was not executed, because a key is locked or has moved to another shard
-    // (kv/shards/guard.hpp). `reply` holds the encoded operation, so that the proposer can retry
+    // (kv/shards/access_state.hpp). `reply` holds the encoded operation, so that the proposer can retry
     // it.
     kRetry = 5,
   };
@@ -72,7 +72,7 @@ struct Outcome {
     kKeyTooLarge = 3,
     kValueTooLarge = 4,
     kChannelTooLarge = 5,
-    kPatternTooSlowError = 6,
+    kPatternTooSlow = 6,
     kReplyTooLarge = 7,
   };
 

@@ -36,7 +36,7 @@
 #include "seshat/config/address.hpp"
 #include "seshat/config/client_limits.hpp"
 #include "seshat/config/key_event_classes.hpp"
-#include "seshat/config/memory_shares.hpp"
+#include "seshat/config/memory_budget.hpp"
 #include "seshat/config/profile.hpp"
 
 namespace seshat {

@@ -286,7 +286,7 @@ struct Operation {
   // The keys that the operation's scripts may use.
   KeyScope scope = {};
   bool is_monitored = false;  // whether to report the commands that scripts call, for MONITOR
-  // The next four fields are 0 in a cluster that has always had one shard (kv/shards/guard.hpp).
+  // The next four fields are 0 in a cluster that has always had one shard (kv/shards/access_state.hpp).
   std::uint64_t routing_epoch = 0;  // version of the shard map that routed the operation
   std::uint32_t pipeline = 0;       // identifies the client's connection; 0: none
   // Keeps pipelined writes in order: this entry is refused if another entry of the same client was
@@ -655,7 +655,7 @@ struct ForwardedReply {
 
 using Forwarded = std::variant<ForwardedRequest, ForwardedReply>;
 
-// ---- Published messages (cluster/publishing.hpp) ------------------------------------------------
+// ---- Published messages (cluster/pubsub_relay.hpp) ------------------------------------------------
 
 // The kinds of Pub/Sub messages between nodes. The numbers must never change.
 enum class PubSubMessageKind : std::uint8_t {

@@ -21,7 +21,7 @@
 //   70 ...                                        users; see kv/users.hpp
 //   78 ...                                        state of the SQL outbox; see kv/outbox.hpp
 //   79                                            progress of an import; see kv/commands/import.hpp
-//   7a, 7b ..., 7c                                ownership and locks; see kv/shards/guard.hpp
+//   7a, 7b ..., 7c                                ownership and locks; see kv/shards/access_state.hpp
 //
 //   "foo" (slot 12182) is stored at  10  2f 96  75 18 fe d9 d5 77  66 6f 6f
 //

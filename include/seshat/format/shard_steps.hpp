@@ -121,7 +121,7 @@ struct CommitStep {
     // Steps in the logs of the participating shards
     kPrepare = 1,
     kFinish = 2,
-    // Steps in the log of the home shard, which decides the transaction
+    // Steps in the log of the shard that decides the transaction
     kCommit = 3,
     kAbort = 4,
     kForget = 5,

@@ -28,7 +28,7 @@
 
 #include "seshat/format/records.hpp"
 #include "seshat/kv/apply.hpp"
-#include "seshat/kv/key_uses.hpp"
+#include "seshat/kv/key_access_times.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/resp.hpp"
@@ -304,7 +304,7 @@ enum CommandFlag : std::uint32_t {
   kAllowedOnFollowers = 1U << 15,   // as in Redis, followers serve the command without READONLY
   kReturnsValues = 1U << 16,        // the reply may contain a stored value for each key
   kReturnsValueWithGet = 1U << 17,  // like kReturnsValues, but only with the option GET
-  kNoTouch = 1U << 18,              // does not update its keys' idle time (kv/key_uses.hpp)
+  kNoTouch = 1U << 18,              // does not update its keys' idle time (kv/key_access_times.hpp)
   kChecksSizes = 1U << 19,          // the command checks the sizes of its arguments itself
   kScripting = 1U << 20,           // runs, stores or removes scripts: needs OperationType::kScripts
   kNoMulti = 1U << 21,             // not allowed inside a transaction

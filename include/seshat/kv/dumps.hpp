@@ -334,8 +334,8 @@ inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::
 
 // Returns the work limit for validating a RESTORE payload. A payload is validated twice: when the arguments are checked, and when the command is applied. If the first validation reaches the limit, it gives up and lets the payload pass. The second is charged to the log entry.
 [[nodiscard]] inline std::uint64_t validation_work_limit(const WriteCall& call) {
-  constexpr std::uint64_t kMaxWorkOnEventLoopBytes = 50'000;
-  if (call.entry == nullptr) return call.is_urgent ? kMaxWorkOnEventLoopBytes : Budget::kUnlimited;
+  constexpr std::uint64_t kMaxEventLoopWorkUnits = 50'000;
+  if (call.entry == nullptr) return call.is_urgent ? kMaxEventLoopWorkUnits : Budget::kUnlimited;
   if (call.entry->keys.cluster_version() < ClusterVersion::k1_1) return Budget::kUnlimited;
   return call.is_validating() ? 0 : call.keys->rows().remaining_work_units();
 }
@@ -622,13 +622,13 @@ inline void restore(WriteCall& call) {
   if (!options) return;
   const auto value = dump_payloads::verify_and_strip_footer(call.args[3]);
   if (!value) return call.reply.error("ERR DUMP payload version or checksum are wrong");
-  const std::uint64_t max_work_bytes = dump_payloads::validation_work_limit(call);
+  const std::uint64_t max_work_units = dump_payloads::validation_work_limit(call);
   dump_payloads::PayloadReader input(*value, call.max_value_size_bytes);
-  input->set_work_limit(max_work_bytes);
+  input->set_work_limit(max_work_units);
   input->count_work(kWorkPerPayload + value->size());
   const bool is_valid = dump_payloads::is_valid_payload(
       input, value->size(), backup::dump_payload_version(call.args[3]), call.max_value_size_bytes);
-  if (!is_valid && input->work_units() <= max_work_bytes) call.reply.error("ERR Bad data format");
+  if (!is_valid && input->work_units() <= max_work_units) call.reply.error("ERR Bad data format");
   if (call.is_validating()) return;
   const BudgetedBatch& rows = call.keys->rows();
   const std::uint64_t min_work_bytes = rows.used_work_units() + input->work_units();

@@ -35,7 +35,7 @@
 
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/kv/keyspace.hpp"
-#include "seshat/kv/shards/guard.hpp"
+#include "seshat/kv/shards/access_state.hpp"
 
 namespace seshat {
 

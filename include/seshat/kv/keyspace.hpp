@@ -38,8 +38,8 @@
 #include "seshat/format/row_keys.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/called_commands.hpp"
+#include "seshat/kv/key_access_times.hpp"
 #include "seshat/kv/key_events.hpp"
-#include "seshat/kv/key_uses.hpp"
 #include "seshat/kv/values.hpp"
 #include "seshat/slots.hpp"
 
@@ -60,7 +60,7 @@ class ScriptCompileTracker {
   }
 
   // The cost of this replica's script compilations that the log entry's budget did not pay for.
-  std::uint64_t uncounted_work_bytes = 0;
+  std::uint64_t uncounted_work_units = 0;
 
  private:
   // A ring buffer with the ids of the scripts that were compiled last.

@@ -151,14 +151,14 @@ class Permissions {
     GlobMatcher glob(kMaxGlobSteps);
     return check(command, args, glob);
   }
-  // Checks the request, and adds the cost of the check to `work_bytes` (base/budget.hpp).
+  // Checks the request, and adds the cost of the check to `work_units` (base/budget.hpp).
   [[nodiscard]] AclCheckResult check(const Command& command, Args args,
-                                     std::uint64_t& work_bytes) const {
+                                     std::uint64_t& work_units) const {
     constexpr std::uint64_t kWorkPerSelector = 50;
     constexpr std::uint64_t kWorkPerGlobStep = 4;
     GlobMatcher glob(kMaxGlobSteps);
     const AclCheckResult verdict = check(command, args, glob);
-    work_bytes += kWorkPerSelector * selectors_.size() + kWorkPerGlobStep * glob.steps_used();
+    work_units += kWorkPerSelector * selectors_.size() + kWorkPerGlobStep * glob.steps_used();
     return verdict;
   }
   [[nodiscard]] bool allows_everything() const {
@@ -481,10 +481,10 @@ class ScriptPermissions {
 
   // Returns the error text if the user may not run the command with these arguments, else "".
   [[nodiscard]] std::string_view permission_error(const Command& command, Args args) const {
-    return denial_error_text(permissions_.check(command, args, work_bytes_).denial);
+    return denial_error_text(permissions_.check(command, args, work_units_).denial);
   }
   // Returns the work spent on permission checks, and resets that counter.
-  [[nodiscard]] std::uint64_t take_work_bytes() const { return std::exchange(work_bytes_, 0); }
+  [[nodiscard]] std::uint64_t take_work_units() const { return std::exchange(work_units_, 0); }
   // Returns the error text if the user may not run `args`, else "". args[0] must be a known
   // command.
   [[nodiscard]] std::string_view permission_error(Args args) const {
@@ -515,8 +515,8 @@ class ScriptPermissions {
   }
   Permissions permissions_;
   CommandTable commands_;
-  // The cost of the permission checks since the last take_work_bytes().
-  mutable std::uint64_t work_bytes_ = 0;
+  // The cost of the permission checks since the last take_work_units().
+  mutable std::uint64_t work_units_ = 0;
 };
 
 // Returns the ACL denial that a script's error text reports, or kNone for any other error.

@@ -23,7 +23,7 @@
 #include "seshat/format/shard_map.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/keyspace.hpp"
-#include "seshat/kv/shards/guard.hpp"
+#include "seshat/kv/shards/access_state.hpp"
 #include "seshat/kv/users.hpp"
 #include "seshat/slots.hpp"
 

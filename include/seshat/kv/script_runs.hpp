@@ -255,7 +255,7 @@ class BudgetedCallHandler : public script::ScriptHost {
   // number of granted steps that the script has not used. Returns how many steps it may still run.
   std::int64_t sync_step_budget(std::int64_t left) final {
     const std::uint64_t checks_bytes =
-        user_permissions_ != nullptr ? user_permissions_->take_work_bytes() : 0;
+        user_permissions_ != nullptr ? user_permissions_->take_work_units() : 0;
     (void)rows_.count_work(
         static_cast<std::uint64_t>(granted_steps_ - left) * kWorkPerLuaInstruction + checks_bytes);
     return granted_steps_ = steps_left();
@@ -437,12 +437,12 @@ class LogEntryCallHandler final : public BudgetedCallHandler<Batch> {
 inline void count_compilation_work(Keyspace& keys, const script::Script& script) {
   const script::Interpreter::CompileResult& compilation =
       thread_interpreter().last_compile_result();
-  const std::uint64_t work_bytes = compilation.steps * kWorkPerLuaInstruction;
+  const std::uint64_t work_units = compilation.steps * kWorkPerLuaInstruction;
   const std::uint64_t id = compilation.is_cached ? fnv1a(script.sha1) : keys.next_random();
   if (keys.compile_tracker().record_script_run(id)) {
-    (void)keys.rows().count_work(work_bytes);
+    (void)keys.rows().count_work(work_units);
   } else if (compilation.was_cache_miss) {
-    keys.compile_tracker().uncounted_work_bytes += work_bytes;
+    keys.compile_tracker().uncounted_work_units += work_units;
   }
 }
 
@@ -457,7 +457,7 @@ inline bool run_script_for_entry(const CommandToApply& to_apply, const script::S
   LogEntryCallHandler entry_commands(to_apply, flags);
   script::Limits limits;
   limits.steps = entry_commands.steps_left();
-  limits.must_return_quickly = keys.rows().budget().must_finish_quickly;
+  limits.must_finish_quickly = keys.rows().budget().must_finish_quickly;
   const bool is_version_1_0 = keys.cluster_version() == ClusterVersion::k1_0;
   if (!is_version_1_0 || to_apply.budget->memory_bytes < limits.max_reply_bytes)
     limits.max_reply_bytes = to_apply.budget->memory_bytes;
@@ -637,9 +637,9 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
   }
   if (!is_read_only && lua.is_known_to_write(script)) return Lookup::kAbsent;
   script::Limits limits;
-  limits.must_return_quickly = call.budget.must_finish_quickly;
+  limits.must_finish_quickly = call.budget.must_finish_quickly;
   limits.steps =
-      limits.must_return_quickly ? kMaxEventLoopSteps : static_cast<std::int64_t>(call.max_steps);
+      limits.must_finish_quickly ? kMaxEventLoopSteps : static_cast<std::int64_t>(call.max_steps);
   const BudgetedMap limited(map, static_cast<std::uint64_t>(limits.steps) * kWorkPerLuaInstruction);
   ReadCallHandler read_commands(call, limited, is_read_only);
   limits.max_reply_bytes = call.budget.memory_bytes;
@@ -668,7 +668,7 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
 #else
 
 inline std::string precheck_error_reply(std::string_view /*body*/) {
-  return "-" + std::string(script::kNotAvailable) + "\r\n";
+  return "-" + std::string(script::kLuaUnavailableError) + "\r\n";
 }
 
 #endif

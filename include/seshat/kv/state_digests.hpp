@@ -5,7 +5,7 @@
 //   digests            [ 99 to 102     ][ 103 to 104  the last interval grows with each entry
 //
 // All replicas apply the same entries to the same data, so they must write the same rows and get
-// the same digests. node/state_check.hpp compares them. A digest is not affected by how a replica
+// the same digests. node/divergence_detector.hpp compares them. A digest is not affected by how a replica
 // batches its entries, or by rows that it removes in the background.
 //
 // After a restart or a snapshot, a replica usually starts in the middle of an interval. The digest

@@ -38,8 +38,8 @@
 #include "seshat/format/records.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/apply.hpp"
+#include "seshat/kv/key_access_times.hpp"
 #include "seshat/kv/key_events.hpp"
-#include "seshat/kv/key_uses.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/outbox.hpp"
 #include "seshat/kv/shards/commit_steps.hpp"
@@ -56,7 +56,7 @@ struct BatchCost {
   bool is_first_entry = true;    // no entry of the batch was applied yet
   std::uint64_t size_bytes = 0;  // total size of the replies and the written rows
   // The total CPU cost of the batch's entries, in the unit of base/budget.hpp.
-  std::uint64_t work_bytes = 0;
+  std::uint64_t work_units = 0;
   bool is_full = false;  // the batch must end after the current entry
 };
 
@@ -127,7 +127,7 @@ class KeyValueStateMachine final : public StateMachine {
   // Returns the work of all entries since startup, including undone entries, in steps (the cost of
   // a Lua instruction). Any thread may call it.
   [[nodiscard]] std::uint64_t total_work_steps() const {
-    return total_work_bytes_ / kWorkPerLuaInstruction;
+    return total_work_units_ / kWorkPerLuaInstruction;
   }
 
  private:
@@ -209,7 +209,7 @@ class KeyValueStateMachine final : public StateMachine {
   KeyEvents key_events_;
   std::function<void(std::vector<KeyEvent>)> key_event_handler_;
   // The cost of all entries applied since startup, in the unit of Budget::work_units.
-  std::atomic<std::uint64_t> total_work_bytes_{0};
+  std::atomic<std::uint64_t> total_work_units_{0};
   // A copy of `state_.time_ms` for other threads.
   std::atomic<std::uint64_t> applied_time_ms_{0};
   std::atomic<bool> can_keys_expire_{false};
@@ -367,11 +367,11 @@ inline void KeyValueStateMachine::publish_applied_state() {
 
 inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
     Batch& batch, const std::vector<raft::Entry>& entries, const ApplyOptions& options) {
-  std::uint64_t work_bytes = 0;
+  std::uint64_t work_units = 0;
   const auto apply = [&](const raft::Entry& entry, BatchCost& cost) {
-    const std::uint64_t before_bytes = cost.work_bytes;
+    const std::uint64_t before_bytes = cost.work_units;
     Result<Outcome> outcome = apply_entry(batch, entry, options, cost);
-    work_bytes += cost.work_bytes - before_bytes;
+    work_units += cost.work_units - before_bytes;
     return outcome;
   };
   ready_key_reports_.begin_batch();
@@ -381,7 +381,7 @@ inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
   auto outcomes = detail::apply_entry_batch(batch, entries, state_, digests_, kMachineStateRowKey,
                                             options, apply);
   outcomes ? database_numbers_.begin_renumbering(state_.databases) : undo_sharding_state();
-  total_work_bytes_ += work_bytes;
+  total_work_units_ += work_units;
   free_large_buffers();
   return outcomes;
 }
@@ -489,14 +489,14 @@ inline void KeyValueStateMachine::add_entry_cost(Keyspace& keys, Outcome& outcom
                                                  const ApplyOptions& options, BatchCost& cost) {
   const BudgetedBatch& rows = keys.rows();
   const std::uint64_t counted_bytes = std::min(rows.used_work_units(), rows.budget().work_units);
-  const std::uint64_t work_bytes = counted_bytes + keys.compile_tracker().uncounted_work_bytes;
+  const std::uint64_t work_units = counted_bytes + keys.compile_tracker().uncounted_work_units;
   outcome.was_slow = counted_bytes > kSlowEntryWork;
   cost.size_bytes +=
       outcome.reply.size() + outcome.called_commands.size() + keys.charged_memory_bytes();
-  cost.work_bytes += work_bytes;
+  cost.work_units += work_units;
   const bool is_long = options.is_urgent
-                           ? cost.work_bytes > kEventLoopBatchWorkLimit
-                           : cost.work_bytes > kMaxBatchWork || work_bytes > kBatchEndingEntryWork;
+                           ? cost.work_units > kEventLoopBatchWorkLimit
+                           : cost.work_units > kMaxBatchWork || work_units > kBatchEndingEntryWork;
   cost.is_full = is_long || cost.size_bytes > options.max_batch_bytes;
 }
 

@@ -18,7 +18,7 @@
 // Bounds:  at most kMaxConcurrentBackups run at a time. A backup ends if its client is idle for
 //          kMaxIdleMs. While a backup runs, RocksDB keeps the old versions of overwritten rows.
 // Threads: the event loop makes every call.
-// Needs:   backup/record.hpp, kv/keyspace.hpp, store/storage.hpp, base/work_pool.hpp.
+// Needs:   backup/record.hpp, kv/keyspace.hpp, store/storage.hpp, base/thread_pool.hpp.
 #ifndef SESHAT_NODE_BACKUPS_HPP
 #define SESHAT_NODE_BACKUPS_HPP
 
@@ -44,7 +44,7 @@
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
-#include "seshat/base/work_pool.hpp"
+#include "seshat/base/thread_pool.hpp"
 #include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/collections/collection.hpp"

@@ -34,7 +34,7 @@
 #include "seshat/cluster/joining.hpp"
 #include "seshat/cluster/membership.hpp"
 #include "seshat/cluster/placement.hpp"
-#include "seshat/cluster/publishing.hpp"
+#include "seshat/cluster/pubsub_relay.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/config/keys.hpp"
@@ -44,7 +44,7 @@
 #include "seshat/node/environment.hpp"
 #include "seshat/node/forgetting_log.hpp"
 #include "seshat/node/group.hpp"
-#include "seshat/node/record_writer.hpp"
+#include "seshat/node/metadata_writer.hpp"
 #include "seshat/peer/network.hpp"
 
 namespace seshat {

@@ -17,7 +17,7 @@
 // commit or abort accordingly.
 //
 // An abort changes no key, and also leads to kEnded. If a key was locked or moving
-// (kv/shards/guard.hpp), the WriteRequest waits and starts again (server/requests.hpp). Its later
+// (kv/shards/access_state.hpp), the WriteRequest waits and starts again (server/requests.hpp). Its later
 // attempts wait in the LockQueue; kCommit may wait there on the first attempt, too. The client gets
 // TRYAGAIN after limits.request_timeout_secs. If a shard has no leader, a request of up to 1 MB is
 // retried for a few seconds, and then gets CLUSTERDOWN. Other errors, such as NOQUORUM, are

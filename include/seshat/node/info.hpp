@@ -22,9 +22,9 @@
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/node/backups.hpp"
 #include "seshat/node/cluster_member.hpp"
+#include "seshat/node/divergence_detector.hpp"
 #include "seshat/node/groups.hpp"
 #include "seshat/node/local_node.hpp"
-#include "seshat/node/state_check.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/version.hpp"
 

@@ -19,7 +19,7 @@
 #include <string_view>
 
 #include "seshat/base/clock.hpp"
-#include "seshat/cluster/publishing.hpp"
+#include "seshat/cluster/pubsub_relay.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/config/key_event_classes.hpp"
 #include "seshat/config/keys.hpp"
@@ -128,7 +128,7 @@ class LocalNode {
   // Applies new values of limits.max_steps_per_write and limits.max_memory_per_write_mb.
   virtual void set_write_limits(const Config::Limits& limits) = 0;
   // Sets the rate limit for moving keys between shards. With 0, the rate adapts to client latency
-  // (cluster/move_pace.hpp). `latencies` returns the histogram of all requests so far.
+  // (cluster/move_throttle.hpp). `latencies` returns the histogram of all requests so far.
   virtual void set_move_rate_limit(std::uint64_t mb_per_sec,
                                    std::function<Histogram()> latencies) = 0;
   // Sets cluster.dial: the addresses to dial instead of those that members advertise.

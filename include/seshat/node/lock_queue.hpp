@@ -12,7 +12,7 @@
 // Invariants: 1. Each waiter is called once, here or by the log. 2. Only a leader keeps waiters.
 //
 // The queue only saves retries. The state machine checks the locks again when it applies an entry
-// (kv/shards/guard.hpp).
+// (kv/shards/access_state.hpp).
 //
 // Bounds:  at most kMaxQueuedOperations operations wait, each for at most kMaxWaitMs. An operation
 //          that exceeds a limit gets the outcome kRetry.

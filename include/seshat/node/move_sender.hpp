@@ -30,7 +30,7 @@
 #include <string>
 
 #include "seshat/cluster/callback_waiters.hpp"
-#include "seshat/cluster/move_pace.hpp"
+#include "seshat/cluster/move_throttle.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/shards/moved_rows.hpp"

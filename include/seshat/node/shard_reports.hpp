@@ -15,7 +15,7 @@
 //             report is lost or late, the leader changes, or the node gains or loses its replica.
 //             Events arrive in order and at most once. Like pub/sub messages, they may be lost.
 // Threads:    the event loop only.
-// Needs:      cluster/placement.hpp, cluster/publishing.hpp, node/groups.hpp.
+// Needs:      cluster/placement.hpp, cluster/pubsub_relay.hpp, node/groups.hpp.
 #ifndef SESHAT_NODE_SHARD_REPORTS_HPP
 #define SESHAT_NODE_SHARD_REPORTS_HPP
 
@@ -31,7 +31,7 @@
 
 #include "seshat/base/clock.hpp"
 #include "seshat/cluster/placement.hpp"
-#include "seshat/cluster/publishing.hpp"
+#include "seshat/cluster/pubsub_relay.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/applied_reports.hpp"

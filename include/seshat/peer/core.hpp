@@ -32,7 +32,7 @@
 #include "seshat/base/clock.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/base/work_pool.hpp"
+#include "seshat/base/thread_pool.hpp"
 #include "seshat/config/peer_security.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"

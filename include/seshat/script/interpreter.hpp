@@ -74,7 +74,7 @@ struct Limits {
   std::size_t max_reply_bytes = kMaxLuaStringBytes;
   std::uint32_t seed = 0;  // seed of math.random()
   // Whether the calling thread must return quickly. If so, compiling a large script is aborted.
-  bool must_return_quickly = false;
+  bool must_finish_quickly = false;
   std::size_t memory_bytes = Arena::kMaxBytes;
 };
 
@@ -549,9 +549,9 @@ inline StopReason Interpreter::run(const Script& script, const Limits& limits, S
   const std::size_t begin = reply.size();
   used_steps_ = 0;
   max_script_cache_bytes_ = std::min(kMaxScriptCacheBytes, limits.memory_bytes / 2);
-  const Library* const prepared = compile_or_restore(script, limits.must_return_quickly, reply);
+  const Library* const prepared = compile_or_restore(script, limits.must_finish_quickly, reply);
   if (prepared == nullptr) {
-    if (!limits.must_return_quickly || runtime_.stop_reason() == StopReason::kNone)
+    if (!limits.must_finish_quickly || runtime_.stop_reason() == StopReason::kNone)
       return StopReason::kNone;
     reply.cut_back(begin);
     return runtime_.stop_reason();

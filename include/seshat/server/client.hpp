@@ -183,7 +183,7 @@ struct Client final : ClientSocket {
   // Whether a TLS client's first read is in flight. That read performs the handshake, and so also
   // uses the buffer `send_buffer`.
   bool is_in_first_tls_read = false;
-  bool is_service_scheduled = false;  // the client is served at the end of this loop iteration
+  bool is_in_serve_queue = false;     // the client is served at the end of this loop iteration
   bool is_delayed_by_output = false;  // requests wait because too many replies are unsent
   bool is_refused = false;            // the client gets an error in place of its first reply
   bool awaits_admission = false;      // not logged in yet; listed in Clients::unauthenticated_

@@ -40,9 +40,9 @@
 #include "seshat/base/unauthenticated.hpp"
 #include "seshat/config/client_limits.hpp"
 #include "seshat/config/credentials.hpp"
-#include "seshat/config/file_shares.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/config/live_settings.hpp"
+#include "seshat/config/open_file_budget.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/resp.hpp"
@@ -272,7 +272,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // Queues `client` for the next serve(), unless it is queued already.
   void add_to_serve_queue(const ClientPtr& client) {
     client->update_memory_usage();  // count now: many large replies may pile up before serve()
-    if (std::exchange(client->is_service_scheduled, true)) return;
+    if (std::exchange(client->is_in_serve_queue, true)) return;
     serve_queue_.push_back(client);
   }
 
@@ -611,7 +611,7 @@ inline void Clients::end_iteration() {
 }
 
 inline void Clients::serve(const ClientPtr& client) {
-  client->is_service_scheduled = false;
+  client->is_in_serve_queue = false;
   if (client->is_closed) {
     if (client->connection.is_idle()) clients_.erase(client->id());
     return;

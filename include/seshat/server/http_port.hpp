@@ -11,7 +11,7 @@
 #include "seshat/admin.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/config.hpp"
-#include "seshat/config/file_shares.hpp"
+#include "seshat/config/open_file_budget.hpp"
 #include "seshat/server/client_sockets.hpp"
 
 namespace seshat {

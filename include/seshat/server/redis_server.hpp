@@ -44,13 +44,13 @@
 #include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/systemd.hpp"
-#include "seshat/cluster/publishing.hpp"
+#include "seshat/cluster/pubsub_relay.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
-#include "seshat/config/file_shares.hpp"
 #include "seshat/config/ignored_settings.hpp"
 #include "seshat/config/key_event_classes.hpp"
 #include "seshat/config/live_settings.hpp"
+#include "seshat/config/open_file_budget.hpp"
 #include "seshat/node/local_node.hpp"
 #include "seshat/node/metrics.hpp"
 #include "seshat/node/open.hpp"
@@ -67,7 +67,7 @@
 #include "seshat/server/live_events.hpp"
 #include "seshat/server/message_backlog.hpp"
 #include "seshat/server/reload.hpp"
-#include "seshat/server/sql_keys.hpp"
+#include "seshat/server/sql_redis_bridge.hpp"
 #include "seshat/server/stats.hpp"
 #include "seshat/server/subscriptions.hpp"
 #include "seshat/server/trace_exporter.hpp"
@@ -333,7 +333,7 @@ class RedisServer final : public Server,
   std::string http_addr_;                  // address at which browsers reach http_, or empty
   std::optional<LiveEvents> live_events_;  // event feed of http_; nullopt without HTTP
 
-  std::optional<CpuContentionDetector> cpu_shortage_;  // watches the loop's thread
+  std::optional<CpuContentionDetector> cpu_contention_detector_;  // watches the loop's thread
   std::uint64_t started_at_ms_ = 0;
   const std::string run_id_ = random_id();  // run_id in INFO; lets clients detect a restart
   bool accepts_clients_ = false;
@@ -486,7 +486,7 @@ inline Result<void> RedisServer::run() {
     // Report readiness without waiting for a quorum, because the quorum may need this node.
     systemd::notify_ready();
   }
-  cpu_shortage_.emplace();
+  cpu_contention_detector_.emplace();
   certificate_watcher_.emplace(startup_config_, logger_, [this](Credentials renewed) {
     loop_.post([this, renewed]() mutable {
       renewed.peers.secrets = credentials_.peers.secrets;
@@ -552,8 +552,9 @@ inline void RedisServer::announce_leaders() {
 
 inline void RedisServer::tick() {
   const bool is_busy = node_->tick_interval_ms() <= kMinTickIntervalMs;
-  node_->set_cpu_saturated(is_busy && cpu_shortage_ &&
-                           cpu_shortage_->detect_contention(CpuContentionDetector::Clock::now()));
+  node_->set_cpu_saturated(
+      is_busy && cpu_contention_detector_ &&
+      cpu_contention_detector_->detect_contention(CpuContentionDetector::Clock::now()));
   node_->tick();
   refresh_cluster_state();
   announce_leaders();

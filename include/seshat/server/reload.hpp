@@ -6,7 +6,7 @@
 #define SESHAT_SERVER_RELOAD_HPP
 
 #include "seshat/base/log.hpp"
-#include "seshat/base/work_pool.hpp"
+#include "seshat/base/thread_pool.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/config/live_settings.hpp"
 

@@ -167,7 +167,7 @@ class SubRequestReceiver {
 // The reason why a request waits in its connection's retry queue.
 enum class WaitReason : std::uint8_t {
   kLeader,            // no leader has accepted the request
-  kKeyLockedOrMoved,  // a key is locked, or has moved to another shard (kv/shards/guard.hpp)
+  kKeyLockedOrMoved,  // a key is locked, or has moved to another shard (kv/shards/access_state.hpp)
   kEarlierRequest,    // the request would overtake an earlier one
 };
 
@@ -450,7 +450,7 @@ class InFlightRequests {
            request.sequence_number() == replies.front().sequence_number_;
   }
   // For each shard, the log index of this connection's last refused write. A shard refuses a write
-  // when a key is locked or has moved (kv/shards/guard.hpp).
+  // when a key is locked or has moved (kv/shards/access_state.hpp).
   std::map<GroupId, Index> last_refused_index;
   // Replaces a request with a MultiShardRequest, after resharding has split its keys among shards.
   std::function<void(Request&, Args)> rerun_as_multi_shard;

@@ -136,16 +136,16 @@ class TrackedKeys {
   // Returns how many batches of changed keys have been processed. The count is a logical clock.
   [[nodiscard]] std::uint64_t change_clock() const { return change_clock_; }
   // Remembers the keys that a script has read; `keys` is nullopt if they are unknown.
-  // `reports_before` is the value of change_clock() when the script was sent. A key that may have
+  // `change_clock_at_start` is the value of change_clock() when the script was sent. A key that may have
   // changed since then is added to `uncacheable_keys` instead.
   void track_script_reads(std::uint64_t client, const std::optional<std::vector<std::string>>& keys,
-                          std::uint64_t reports_before) {
+                          std::uint64_t change_clock_at_start) {
     if (!keys) {
       uncacheable_keys.emplace_back(client, std::nullopt);
       return;
     }
     for (const std::string& key : *keys) {
-      if (std::max(all_keys_changed_at_, last_change_of(key)) <= reports_before) {
+      if (std::max(all_keys_changed_at_, last_change_of(key)) <= change_clock_at_start) {
         track_key(client, key);
       } else {
         uncacheable_keys.emplace_back(client, key);

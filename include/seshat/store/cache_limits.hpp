@@ -2,7 +2,7 @@
 // seshat/store/cache_limits.hpp - shrinks the caches when the process needs their memory.
 //
 // A large write needs several times its size for a few seconds, and malloc keeps some memory.
-// Neither has a memory budget of its own (config/memory_shares.hpp). The row cache shrinks first,
+// Neither has a memory budget of its own (config/memory_budget.hpp). The row cache shrinks first,
 // then the block cache. Afterwards both grow back slowly.
 //
 // Threads: any. A call blocks while it frees memory.

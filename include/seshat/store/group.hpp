@@ -24,7 +24,7 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
-#include "seshat/base/work_pool.hpp"
+#include "seshat/base/thread_pool.hpp"
 #include "seshat/cluster/snapshot_io.hpp"
 #include "seshat/cluster/state_machine.hpp"
 #include "seshat/format/raft_types.hpp"

@@ -41,7 +41,7 @@
 #include <vector>
 
 #include "seshat/cluster/founding.hpp"
-#include "seshat/config/file_shares.hpp"
+#include "seshat/config/open_file_budget.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/store/disk_space.hpp"
 

@@ -23,7 +23,7 @@
 #include "seshat/base/clock.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/config/file_shares.hpp"
+#include "seshat/config/open_file_budget.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"

@@ -35,7 +35,7 @@
 #include <vector>
 
 #include "seshat/base/bytes.hpp"
-#include "seshat/base/work_pool.hpp"
+#include "seshat/base/thread_pool.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/store/database.hpp"

@@ -28,7 +28,7 @@
 
 #include "seshat/kv/outbox.hpp"
 #include "seshat/node/sql_group.hpp"
-#include "seshat/sql/keeper.hpp"
+#include "seshat/sql/supervisor.hpp"
 #include "sim/sql/postgres_model.hpp"
 
 namespace seshat::sql_sim {

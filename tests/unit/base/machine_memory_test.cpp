@@ -7,7 +7,7 @@
 #include <map>
 #include <string>
 
-#include "seshat/config/memory_shares.hpp"
+#include "seshat/config/memory_budget.hpp"
 #include "support/catch.hpp"
 
 namespace seshat::machine_memory_test {

@@ -1,5 +1,5 @@
 // A thread that repeats its work.
-#include "seshat/base/work_pool.hpp"
+#include "seshat/base/thread_pool.hpp"
 
 #include <chrono>
 #include <future>

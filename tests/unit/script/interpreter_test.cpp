@@ -141,9 +141,9 @@ TEST_CASE("a large script is not compiled where others wait, unless that was don
           "[script]") {
   Interpreter lua;
   const std::string body = "return 1" + std::string(500'000, ' ');
-  CHECK(run(lua, body, {.must_return_quickly = true}).stopped == StopReason::kStepLimit);
+  CHECK(run(lua, body, {.must_finish_quickly = true}).stopped == StopReason::kStepLimit);
   CHECK(run(lua, body).reply == ":1\r\n");
-  CHECK(run(lua, body, {.must_return_quickly = true}).reply == ":1\r\n");
+  CHECK(run(lua, body, {.must_finish_quickly = true}).reply == ":1\r\n");
 }
 
 TEST_CASE("a script that needs too much memory is stopped, whatever it catches", "[script]") {

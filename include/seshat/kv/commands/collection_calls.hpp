@@ -149,9 +149,9 @@ class CollectionReader {
   [[nodiscard]] bool has_wrong_type() const { return has_wrong_type_; }
 
  private:
-  // Charges `work_bytes` to the request's work budget. Returns false if the budget is exceeded.
-  [[nodiscard]] bool charge_work(std::uint64_t work_bytes) {
-    const bool may_continue = call_.map.count_work(work_bytes);
+  // Charges `work_units` to the request's work budget. Returns false if the budget is exceeded.
+  [[nodiscard]] bool charge_work(std::uint64_t work_units) {
+    const bool may_continue = call_.map.count_work(work_units);
     if (!may_continue && read_status_ == Lookup::kFound) read_status_ = Lookup::kNotInMemory;
     return may_continue;
   }

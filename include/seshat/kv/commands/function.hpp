@@ -185,9 +185,9 @@ inline std::optional<std::vector<std::string>> parse_restore_payload(const Write
     call.reply.error("ERR DUMP payload version or checksum are wrong");
     return std::nullopt;
   }
-  const std::uint64_t max_work_bytes = dump_payloads::validation_work_limit(call);
+  const std::uint64_t max_work_units = dump_payloads::validation_work_limit(call);
   dump_payloads::PayloadReader input(*records, kMaxPayloadBytes);
-  input->set_work_limit(max_work_bytes);
+  input->set_work_limit(max_work_units);
   bool are_libraries = true;
   for (std::size_t size_bytes = 0; !input->reached_end() && size_bytes <= kMaxPayloadBytes;) {
     are_libraries = input->read_byte() == backup::kRdbLibraryOpcode;
@@ -196,7 +196,7 @@ inline std::optional<std::vector<std::string>> parse_restore_payload(const Write
     size_bytes += sizeof(std::string) + codes.back().size();  // even empty strings take memory
   }
   (void)call.count_work_from_version(ClusterVersion::k1_1, input->work_units());
-  if (input->work_units() > max_work_bytes) return std::nullopt;
+  if (input->work_units() > max_work_units) return std::nullopt;
   if (are_libraries && input->is_valid() && input->reached_end()) return codes;
   call.reply.error(are_libraries ? "ERR Bad data format" : "ERR given type is not a function");
   return std::nullopt;

@@ -76,9 +76,9 @@ struct DecodedCursor {
 };
 
 // Builds the SCAN cursor from a bucket index and a part of that bucket. If the index is past the last bucket, returns 0 to end the scan.
-inline std::uint64_t encode_cursor(std::uint64_t section, std::uint64_t part) {
-  if (section >= kScanBucketCount) return 0;
-  return ((section << kBucketPartBits | part) << kCursorMagicBits) | kCursorMagic;
+inline std::uint64_t encode_cursor(std::uint64_t bucket, std::uint64_t part) {
+  if (bucket >= kScanBucketCount) return 0;
+  return ((bucket << kBucketPartBits | part) << kCursorMagicBits) | kCursorMagic;
 }
 
 // Returns the cursor that starts a scan at `slot`.
@@ -202,13 +202,13 @@ class ScanWorkMeter {
   // rows and rows of other databases.
   static constexpr std::uint64_t kWorkPerSlot = 250;
 
-  // Charges `work_bytes`, plus the work for each slot that the scan has passed to reach `position`.
+  // Charges `work_units`, plus the work for each slot that the scan has passed to reach `position`.
   // Returns false if the work limit is exceeded. Only scans in a transaction or script are charged.
-  [[nodiscard]] bool charge_up_to_position(std::uint64_t position, std::uint64_t work_bytes) {
+  [[nodiscard]] bool charge_up_to_position(std::uint64_t position, std::uint64_t work_units) {
     const std::uint64_t before =
         std::exchange(current_slot_, std::max(current_slot_, position >> kKeyHashBits));
     return !call_.is_nested ||
-           call_.map.count_work(work_bytes + kWorkPerSlot * (current_slot_ - before));
+           call_.map.count_work(work_units + kWorkPerSlot * (current_slot_ - before));
   }
 
   const ReadCall& call_;
@@ -346,26 +346,26 @@ struct ScanPage {
 // then use scan_bucket_part().
 inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, ScanPage& page,
                                  bool& needs_parts) {
-  std::uint64_t section = kScanBucketCount;  // the current bucket; kScanBucketCount: none yet
-  std::uint64_t rows = 0;                    // number of keys examined in the current bucket
-  std::uint64_t rows_before_section = 0;
-  std::size_t keys_before_section = 0;
+  std::uint64_t bucket = kScanBucketCount;  // the current bucket; kScanBucketCount: none yet
+  std::uint64_t rows = 0;                   // number of keys examined in the current bucket
+  std::uint64_t rows_before_bucket = 0;
+  std::size_t keys_before_bucket = 0;
   std::size_t size_bytes = 0;
   const std::uint64_t from = decode_cursor(std::exchange(page.cursor, 0)).position;
   return for_each_key_in_range(
       call, from, kScanPositionLimit,
       [&](std::uint64_t position, std::string_view key, bool key_exists) {
-        if (const std::uint64_t next = position / kPositionsPerBucket; next != section) {
-          section = next;
-          rows_before_section += std::exchange(rows, 0);
-          keys_before_section = page.keys.size();
+        if (const std::uint64_t next = position / kPositionsPerBucket; next != bucket) {
+          bucket = next;
+          rows_before_bucket += std::exchange(rows, 0);
+          keys_before_bucket = page.keys.size();
         }
         const bool is_oversized = ++rows > kMaxUnsplitBucketRows;
-        if (is_oversized || rows_before_section >= options.count ||
+        if (is_oversized || rows_before_bucket >= options.count ||
             (rows == 1 && size_bytes > kMaxScanReplyBytes)) {
-          page.keys.resize(keys_before_section);
-          page.cursor = encode_cursor(section, 0);
-          needs_parts = is_oversized && rows_before_section == 0;
+          page.keys.resize(keys_before_bucket);
+          page.cursor = encode_cursor(bucket, 0);
+          needs_parts = is_oversized && rows_before_bucket == 0;
           return false;
         }
         if (key_exists && options.matches_key(key))
@@ -379,11 +379,11 @@ inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, Sca
 // reply. Each call reads the whole bucket and keeps only the keys of the cursor's part.
 inline Lookup scan_bucket_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
   const DecodedCursor place = decode_cursor(page.cursor);
-  const std::uint64_t section = place.bucket_index();
+  const std::uint64_t bucket = place.bucket_index();
   const bool is_last = place.part + 1 == kPartsPerBucket;
-  page.cursor = is_last ? encode_cursor(section + 1, 0) : encode_cursor(section, place.part + 1);
+  page.cursor = is_last ? encode_cursor(bucket + 1, 0) : encode_cursor(bucket, place.part + 1);
   return for_each_key_in_range(
-      call, section * kPositionsPerBucket, (section + 1) * kPositionsPerBucket,
+      call, bucket * kPositionsPerBucket, (bucket + 1) * kPositionsPerBucket,
       [&](std::uint64_t, std::string_view key, bool key_exists) {
         if (key_exists && bucket_part_of(key) == place.part && options.matches_key(key)) {
           page.keys.emplace_back(key);

@@ -133,10 +133,10 @@ inline bool compile_script(WriteCall& call, std::string_view body, std::string& 
   sha1 = sha1_hex(body);
   const bool is_compiled =
       thread_interpreter(call.keys->cluster_version()).compile({sha1, header.source}, call.reply);
-  const std::uint64_t work_bytes =
+  const std::uint64_t work_units =
       body.size() * kWorkPerHashedByte +
       thread_interpreter().last_compile_result().steps * kWorkPerLuaInstruction;
-  return call.keys->rows().count_work(work_bytes) && is_compiled;
+  return call.keys->rows().count_work(work_units) && is_compiled;
 }
 
 // Tries to run a script as a read, without a Raft log entry. Returns kAbsent if the script must go

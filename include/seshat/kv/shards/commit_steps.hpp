@@ -33,7 +33,7 @@
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/script_store.hpp"
-#include "seshat/kv/shards/guard_writer.hpp"
+#include "seshat/kv/shards/access_state_writer.hpp"
 #include "seshat/kv/shards/split_command.hpp"
 
 namespace seshat {

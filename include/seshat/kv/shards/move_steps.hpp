@@ -26,7 +26,7 @@
 #include <string>
 
 #include "seshat/cluster/replica_io.hpp"
-#include "seshat/kv/shards/guard_writer.hpp"
+#include "seshat/kv/shards/access_state_writer.hpp"
 #include "seshat/kv/shards/moved_rows.hpp"
 
 namespace seshat {

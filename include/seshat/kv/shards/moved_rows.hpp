@@ -26,7 +26,7 @@
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/outbox.hpp"
 #include "seshat/kv/script_store.hpp"
-#include "seshat/kv/shards/guard.hpp"
+#include "seshat/kv/shards/access_state.hpp"
 
 namespace seshat {
 

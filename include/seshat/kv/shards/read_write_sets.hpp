@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/read_write_sets.hpp - computes which keys a command or a log entry uses.
 //
-// kv/shards/guard.hpp checks the result against the shard's key locks and key ownership.
+// kv/shards/access_state.hpp checks the result against the shard's key locks and key ownership.
 //
 // Threads: any.
 #ifndef SESHAT_KV_SHARDS_READ_WRITE_SETS_HPP
@@ -15,7 +15,7 @@
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/key_scope.hpp"
 #include "seshat/kv/outbox.hpp"
-#include "seshat/kv/shards/guard.hpp"
+#include "seshat/kv/shards/access_state.hpp"
 #include "seshat/kv/transaction.hpp"
 
 namespace seshat {

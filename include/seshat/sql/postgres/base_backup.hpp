@@ -30,8 +30,8 @@
 #include "seshat/base/result.hpp"
 #include "seshat/sql/postgres/connection.hpp"
 #include "seshat/sql/postgres/home.hpp"
-#include "seshat/sql/postgres/program.hpp"
 #include "seshat/sql/postgres/settings.hpp"
+#include "seshat/sql/postgres/subprocess.hpp"
 #include "seshat/sql/postgres/wal_files.hpp"
 
 namespace seshat::postgres {

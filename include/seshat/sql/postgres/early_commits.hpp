@@ -18,7 +18,7 @@
 #include <optional>
 
 #include "seshat/sql/postgres/log_line.hpp"
-#include "seshat/sql/postgres/program.hpp"
+#include "seshat/sql/postgres/subprocess.hpp"
 
 namespace seshat::postgres {
 

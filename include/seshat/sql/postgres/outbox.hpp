@@ -38,11 +38,11 @@
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/base/wakeup.hpp"
-#include "seshat/sql/keys.hpp"
 #include "seshat/sql/postgres/connection.hpp"
 #include "seshat/sql/postgres/databases.hpp"
 #include "seshat/sql/postgres/home.hpp"
 #include "seshat/sql/postgres/outbox_delivery.hpp"
+#include "seshat/sql/redis_bridge.hpp"
 
 namespace seshat::postgres {
 

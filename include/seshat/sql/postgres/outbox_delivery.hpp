@@ -36,8 +36,8 @@
 #include "seshat/base/clock.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/text.hpp"
-#include "seshat/sql/keys.hpp"
 #include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/redis_bridge.hpp"
 
 namespace seshat::postgres {
 

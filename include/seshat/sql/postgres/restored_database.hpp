@@ -20,7 +20,7 @@
 #include "seshat/base/calendar.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/sql/postgres/archived_wal.hpp"
-#include "seshat/sql/postgres/copy_maker.hpp"
+#include "seshat/sql/postgres/data_directory_builder.hpp"
 
 namespace seshat::postgres {
 

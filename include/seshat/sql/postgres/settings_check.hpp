@@ -15,8 +15,8 @@
 #include "seshat/config/keys.hpp"
 #include "seshat/sql/postgres/home.hpp"
 #include "seshat/sql/postgres/installation.hpp"
-#include "seshat/sql/postgres/program.hpp"
 #include "seshat/sql/postgres/settings.hpp"
+#include "seshat/sql/postgres/subprocess.hpp"
 
 namespace seshat::postgres {
 

@@ -36,8 +36,8 @@
 #include "seshat/sql/postgres/connection.hpp"
 #include "seshat/sql/postgres/extensions.hpp"
 #include "seshat/sql/postgres/home.hpp"
-#include "seshat/sql/postgres/program.hpp"
 #include "seshat/sql/postgres/settings.hpp"
+#include "seshat/sql/postgres/subprocess.hpp"
 #include "seshat/sql/server/status.hpp"
 #include "seshat/sql/server/users.hpp"
 

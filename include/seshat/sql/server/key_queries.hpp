@@ -32,10 +32,10 @@
 #include "seshat/base/text.hpp"
 #include "seshat/pgwire.hpp"
 #include "seshat/resp.hpp"
-#include "seshat/sql/keys.hpp"
 #include "seshat/sql/postgres/connection.hpp"
 #include "seshat/sql/postgres/outbox.hpp"
 #include "seshat/sql/postgres/pipe.hpp"
+#include "seshat/sql/redis_bridge.hpp"
 
 namespace seshat::sql_server {
 

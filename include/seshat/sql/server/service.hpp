@@ -33,14 +33,13 @@
 #include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
-#include "seshat/base/work_pool.hpp"
+#include "seshat/base/thread_pool.hpp"
 #include "seshat/sql.hpp"
-#include "seshat/sql/keeper.hpp"
 #include "seshat/sql/postgres/archive.hpp"
-#include "seshat/sql/postgres/guard.hpp"
 #include "seshat/sql/postgres/home.hpp"
 #include "seshat/sql/postgres/outbox.hpp"
 #include "seshat/sql/postgres/server.hpp"
+#include "seshat/sql/postgres/watchdog.hpp"
 #include "seshat/sql/server/commands.hpp"
 #include "seshat/sql/server/gate.hpp"
 #include "seshat/sql/server/logins.hpp"
@@ -48,6 +47,7 @@
 #include "seshat/sql/server/sessions.hpp"
 #include "seshat/sql/server/status.hpp"
 #include "seshat/sql/server/tunnels.hpp"
+#include "seshat/sql/supervisor.hpp"
 
 namespace seshat::sql_server {
 
@@ -144,7 +144,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
   // ---- The supervisor thread
   void run_supervisor_loop();
   // Runs one sql::PostgresSupervisor::step(), and publishes the new SQL status.
-  void step_supervisor(sql::PostgresSupervisor& keeper, const postgres::Server& server);
+  void step_supervisor(sql::PostgresSupervisor& supervisor, const postgres::Server& server);
   // Fills `report` with PostgreSQL's version and the installed extensions and locales.
   void describe_installation(sql::Report& report, const postgres::Installation& installation);
 
@@ -283,19 +283,21 @@ inline void Service::run_supervisor_loop() {
   name_this_thread("seshat-keeper");
   postgres::Server server(environment_.config, home_, environment_.group, early_commit_counter_,
                           logger_);
-  sql::PostgresSupervisor keeper(environment_.group, server, {system_random});
+  sql::PostgresSupervisor supervisor(environment_.group, server, {system_random});
   std::unique_lock lock(supervisor_mutex_);
   while (!is_stopping_) {
     needs_supervisor_step_ = false;
     if (std::exchange(has_new_reports_, false)) {
-      keeper.node_reports() = peer_reports_;
-      keeper.node_reports().record_report(keeper.view().self, keeper.own_report(), clock_.now_ms());
+      supervisor.node_reports() = peer_reports_;
+      supervisor.node_reports().record_report(supervisor.view().self, supervisor.own_report(),
+                                              clock_.now_ms());
     }
     lock.unlock();
-    step_supervisor(keeper, server);
-    std::this_thread::sleep_for(keeper.needs_frequent_steps() ? kBusyStepInterval : kStepInterval);
+    step_supervisor(supervisor, server);
+    std::this_thread::sleep_for(supervisor.needs_frequent_steps() ? kBusyStepInterval
+                                                                  : kStepInterval);
     lock.lock();
-    if (!keeper.needs_frequent_steps())
+    if (!supervisor.needs_frequent_steps())
       supervisor_wakeup_.wait_for(lock, kMaxStepInterval,
                                   [this] { return needs_supervisor_step_ || is_stopping_; });
   }
@@ -303,29 +305,29 @@ inline void Service::run_supervisor_loop() {
   if (primary_services_) primary_services_->outbox.stop();
 }
 
-// Calls `keeper.step()` once, creates or destroys `primary_services_` to match PostgreSQL's role, and
+// Calls `supervisor.step()` once, creates or destroys `primary_services_` to match PostgreSQL's role, and
 // publishes the new status. The primary serves clients only while its Outbox runs, because the
 // Outbox must see every call of at_commit.
-inline void Service::step_supervisor(sql::PostgresSupervisor& keeper,
+inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
                                      const postgres::Server& server) {
-  if (is_clone_requested_.exchange(false)) keeper.request_clone();
+  if (is_clone_requested_.exchange(false)) supervisor.request_clone();
   if (is_restart_requested_.exchange(false) && primary_services_)
-    keeper.restart_postgres({"the primary has stopped serving"});
-  keeper.set_first_unarchived_piece(wal_archiver_.next_piece_to_archive());
-  if (keeper.own_report().state == sql::State::kReplica && sessions_.has_replica_clients())
+    supervisor.restart_postgres({"the primary has stopped serving"});
+  supervisor.set_first_unarchived_piece(wal_archiver_.next_piece_to_archive());
+  if (supervisor.own_report().state == sql::State::kReplica && sessions_.has_replica_clients())
     session_watchdog_.free_locks_for_replay();
-  keeper.step(clock_.now_ms());
-  const sql::GroupView& view = keeper.view();
-  if (keeper.own_report().primary_in != Term{} && !primary_services_) {
+  supervisor.step(clock_.now_ms());
+  const sql::GroupView& view = supervisor.view();
+  if (supervisor.own_report().primary_in != Term{} && !primary_services_) {
     const std::size_t workers =
         environment_.config.sql.max_connections + postgres::kSpareConnections;
     auto started = PrimaryServices::start({home_, environment_.keys, outbox_counts_, logger_,
                                            view.log.database, view.history_name(), workers},
                                           clock_);
-    if (!started) keeper.restart_postgres({"the outbox can't start: " + started.error().text});
+    if (!started) supervisor.restart_postgres({"the outbox can't start: " + started.error().text});
     if (started) primary_services_ = *std::move(started);
   }
-  sql::Report report = keeper.own_report();
+  sql::Report report = supervisor.own_report();
   const auto ended =
       report.primary_in == Term{} ? std::exchange(primary_services_, nullptr) : nullptr;
   if (server.installation()) describe_installation(report, *server.installation());
@@ -334,8 +336,8 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& keeper,
     last_step_status_ = {view,
                          {{view.self, report}},
                          server.installation() ? server.installation()->bin_dir : "",
-                         keeper.total_failures(),
-                         keeper.are_commits_blocked(),
+                         supervisor.total_failures(),
+                         supervisor.are_commits_blocked(),
                          primary_services_};
     last_step_ms_ = clock_.now_ms();
   }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/config/memory_shares.hpp - how the memory of a node is divided.
+// seshat/config/memory_budget.hpp - how the memory of a node is divided.
 //
 //   storage.memory_mb   the whole process
 //     program           code, threads, connections to other nodes, compactions
@@ -14,8 +14,8 @@
 // capped, and the unused memory is left to the file cache of the operating system.
 //
 // Threads: any.
-#ifndef SESHAT_CONFIG_MEMORY_SHARES_HPP
-#define SESHAT_CONFIG_MEMORY_SHARES_HPP
+#ifndef SESHAT_CONFIG_MEMORY_BUDGET_HPP
+#define SESHAT_CONFIG_MEMORY_BUDGET_HPP
 
 #include <algorithm>
 #include <cstdint>
@@ -84,4 +84,4 @@ struct MemoryBudget {
 
 }  // namespace seshat
 
-#endif  // SESHAT_CONFIG_MEMORY_SHARES_HPP
+#endif  // SESHAT_CONFIG_MEMORY_BUDGET_HPP

@@ -1,5 +1,5 @@
-// key_uses.hpp, and OBJECT IDLETIME on a connection over a real state machine.
-#include "seshat/kv/key_uses.hpp"
+// key_access_times.hpp, and OBJECT IDLETIME on a connection over a real state machine.
+#include "seshat/kv/key_access_times.hpp"
 
 #include <string>
 #include <string_view>
@@ -9,7 +9,7 @@
 #include "support/fixed_server.hpp"
 #include "support/machine_store.hpp"
 
-namespace seshat::key_uses_test {
+namespace seshat::key_access_times_test {
 namespace {
 
 class Host final : public ConnectionHost {
@@ -133,4 +133,4 @@ TEST_CASE("log entries have no idle times, because each node has its own", "[key
   CHECK(node.ask("EXEC").starts_with("*1 -ERR every node has its own idle times"));
 }
 
-}  // namespace seshat::key_uses_test
+}  // namespace seshat::key_access_times_test

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/config/file_shares.hpp - divides the limit of open files among the parts of a node.
+// seshat/config/open_file_budget.hpp - divides the limit of open files among the parts of a node.
 //
 // The node exits if its store can't open a file. So each part that accepts connections has a fixed
 // budget, and Redis clients get what is left:
@@ -15,8 +15,8 @@
 // connections get an eighth of the files, at most 256.
 //
 // Threads: any.
-#ifndef SESHAT_CONFIG_FILE_SHARES_HPP
-#define SESHAT_CONFIG_FILE_SHARES_HPP
+#ifndef SESHAT_CONFIG_OPEN_FILE_BUDGET_HPP
+#define SESHAT_CONFIG_OPEN_FILE_BUDGET_HPP
 
 #include <algorithm>
 #include <cstddef>
@@ -100,4 +100,4 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
 
 }  // namespace seshat
 
-#endif  // SESHAT_CONFIG_FILE_SHARES_HPP
+#endif  // SESHAT_CONFIG_OPEN_FILE_BUDGET_HPP

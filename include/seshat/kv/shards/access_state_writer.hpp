@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/guard_writer.hpp - updates and stores a shard's key locks and key ownership.
+// seshat/kv/shards/access_state_writer.hpp - updates and stores a shard's key locks and key ownership.
 //
 // Threads: the thread that applies entries, except published_state().
-#ifndef SESHAT_KV_SHARDS_GUARD_WRITER_HPP
-#define SESHAT_KV_SHARDS_GUARD_WRITER_HPP
+#ifndef SESHAT_KV_SHARDS_ACCESS_STATE_WRITER_HPP
+#define SESHAT_KV_SHARDS_ACCESS_STATE_WRITER_HPP
 
 #include <memory>
 #include <string>
@@ -170,4 +170,4 @@ class AccessStateWriter {
 
 }  // namespace seshat
 
-#endif  // SESHAT_KV_SHARDS_GUARD_WRITER_HPP
+#endif  // SESHAT_KV_SHARDS_ACCESS_STATE_WRITER_HPP

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/key_uses.hpp - the last access times of keys on this node, for OBJECT IDLETIME.
+// seshat/kv/key_access_times.hpp - the last access times of keys on this node, for OBJECT IDLETIME.
 //
 //   reads, log entries ──> record_access(key) ──> stores the time in the key's hash bucket
 //   OBJECT IDLETIME    ──> idle_seconds(key)  ──> reads that bucket
@@ -9,8 +9,8 @@
 //
 // Memory:  4 MB, allocated by the first OBJECT IDLETIME.
 // Threads: any.
-#ifndef SESHAT_KV_KEY_USES_HPP
-#define SESHAT_KV_KEY_USES_HPP
+#ifndef SESHAT_KV_KEY_ACCESS_TIMES_HPP
+#define SESHAT_KV_KEY_ACCESS_TIMES_HPP
 
 #include <algorithm>
 #include <array>
@@ -83,4 +83,4 @@ class KeyAccessTimes {
 
 }  // namespace seshat
 
-#endif  // SESHAT_KV_KEY_USES_HPP
+#endif  // SESHAT_KV_KEY_ACCESS_TIMES_HPP

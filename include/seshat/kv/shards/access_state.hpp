@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/guard.hpp - checks that a shard owns a request's keys and that none is locked.
+// seshat/kv/shards/access_state.hpp - checks that a shard owns a request's keys and that none is locked.
 //
 //   a log entry or a read ──> its ReadWriteSet ──> ShardAccessState
 //                                                    ├─> kAllowed: the request runs
@@ -16,8 +16,8 @@
 //
 // Cost:    no ReadWriteSet is computed while can_skip_key_checks() is true.
 // Threads: a ShardAccessState is immutable once PublishedAccessState shares it between threads.
-#ifndef SESHAT_KV_SHARDS_GUARD_HPP
-#define SESHAT_KV_SHARDS_GUARD_HPP
+#ifndef SESHAT_KV_SHARDS_ACCESS_STATE_HPP
+#define SESHAT_KV_SHARDS_ACCESS_STATE_HPP
 
 #include <algorithm>
 #include <array>
@@ -235,4 +235,4 @@ class PublishedAccessState {
 
 }  // namespace seshat
 
-#endif  // SESHAT_KV_SHARDS_GUARD_HPP
+#endif  // SESHAT_KV_SHARDS_ACCESS_STATE_HPP

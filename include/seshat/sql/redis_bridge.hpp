@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/keys.hpp - access to Redis keys, for SQL queries and for seshat.at_commit().
+// seshat/sql/redis_bridge.hpp - access to Redis keys, for SQL queries and for seshat.at_commit().
 //
-// server/sql_keys.hpp implements this interface.
+// server/sql_redis_bridge.hpp implements this interface.
 //
 // Threads: any. Callbacks run on the event loop, and must not block. After the loop has ended, they
 //          are destroyed without being called.
-#ifndef SESHAT_SQL_KEYS_HPP
-#define SESHAT_SQL_KEYS_HPP
+#ifndef SESHAT_SQL_REDIS_BRIDGE_HPP
+#define SESHAT_SQL_REDIS_BRIDGE_HPP
 
 #include <cstdint>
 #include <functional>
@@ -71,4 +71,4 @@ class RedisBridge {
 
 }  // namespace seshat::sql
 
-#endif  // SESHAT_SQL_KEYS_HPP
+#endif  // SESHAT_SQL_REDIS_BRIDGE_HPP

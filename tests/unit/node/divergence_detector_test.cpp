@@ -1,12 +1,12 @@
 // Which replica is wrong when replicas have written different data.
-#include "seshat/node/state_check.hpp"
+#include "seshat/node/divergence_detector.hpp"
 
 #include <cstdint>
 #include <vector>
 
 #include "support/catch.hpp"
 
-namespace seshat::state_check_test {
+namespace seshat::divergence_detector_test {
 namespace {
 
 StateDigest digest(std::uint64_t first, std::uint64_t last, std::uint64_t hash) {
@@ -65,4 +65,4 @@ TEST_CASE("a learner is compared with the voters, and does not vote", "[state_ch
   CHECK(compare_digests({digest(1, 9, 4)}, {first}, 2, false).confirmed_index == Index{});
 }
 
-}  // namespace seshat::state_check_test
+}  // namespace seshat::divergence_detector_test

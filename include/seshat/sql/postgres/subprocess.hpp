@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/program.hpp - runs one program of PostgreSQL, and reads what it prints.
+// seshat/sql/postgres/subprocess.hpp - runs one program of PostgreSQL, and reads what it prints.
 //
 // Guarantees: On Linux, the program gets SIGQUIT when the node's process ends, even by kill -9.
 //             The program inherits only the file descriptors that spawn() lists. The only
 //             environment variable that it inherits is LD_LIBRARY_PATH.
 // Threads:    any. Each program has a thread that reads its output.
-#ifndef SESHAT_SQL_POSTGRES_PROGRAM_HPP
-#define SESHAT_SQL_POSTGRES_PROGRAM_HPP
+#ifndef SESHAT_SQL_POSTGRES_SUBPROCESS_HPP
+#define SESHAT_SQL_POSTGRES_SUBPROCESS_HPP
 
 #include <fcntl.h>
 #include <grp.h>
@@ -306,4 +306,4 @@ class Subprocess {
 
 }  // namespace seshat::postgres
 
-#endif  // SESHAT_SQL_POSTGRES_PROGRAM_HPP
+#endif  // SESHAT_SQL_POSTGRES_SUBPROCESS_HPP

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/record_writer.hpp - keeps the cluster's membership record and shard map up to date.
+// seshat/node/metadata_writer.hpp - keeps the cluster's membership record and shard map up to date.
 //
 // The leader of the system group proposes one change at a time. Membership changes come before
 // shard map changes. The leader also chooses the node that bootstraps the SQL group.
 //
 // Threads: the event loop only.
-#ifndef SESHAT_NODE_RECORD_WRITER_HPP
-#define SESHAT_NODE_RECORD_WRITER_HPP
+#ifndef SESHAT_NODE_METADATA_WRITER_HPP
+#define SESHAT_NODE_METADATA_WRITER_HPP
 
 #include <algorithm>
 #include <optional>
@@ -124,4 +124,4 @@ class ClusterMetadataWriter {
 
 }  // namespace seshat
 
-#endif  // SESHAT_NODE_RECORD_WRITER_HPP
+#endif  // SESHAT_NODE_METADATA_WRITER_HPP

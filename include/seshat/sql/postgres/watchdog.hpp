@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/guard.hpp - ends SQL sessions that use up resources that others need.
+// seshat/sql/postgres/watchdog.hpp - ends SQL sessions that use up resources that others need.
 //
 // One user can fill the disk or the lock table, or block all logins. PostgreSQL limits these things
 // only per process, or not at all. The watchdog keeps its connection open, because PostgreSQL
@@ -7,8 +7,8 @@
 //
 // Threads: any thread may call free_locks_for_replay() and is_banned(); one thread calls the rest.
 //          All functions except is_banned() block on PostgreSQL.
-#ifndef SESHAT_SQL_POSTGRES_GUARD_HPP
-#define SESHAT_SQL_POSTGRES_GUARD_HPP
+#ifndef SESHAT_SQL_POSTGRES_WATCHDOG_HPP
+#define SESHAT_SQL_POSTGRES_WATCHDOG_HPP
 
 #include <algorithm>
 #include <chrono>
@@ -242,4 +242,4 @@ WHERE total > 0.75 * size)sql";
 
 }  // namespace seshat::postgres
 
-#endif  // SESHAT_SQL_POSTGRES_GUARD_HPP
+#endif  // SESHAT_SQL_POSTGRES_WATCHDOG_HPP

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/move_pace.hpp - throttles a key migration between shards.
+// seshat/cluster/move_throttle.hpp - throttles a key migration between shards.
 //
 //   │ work: 200 ms │ pause: 50 to 800 ms │ work │ pause │ ...
 //
@@ -9,8 +9,8 @@
 // a fixed rate instead.
 //
 // Threads: one owner. It does no I/O, and reads no clock.
-#ifndef SESHAT_CLUSTER_MOVE_PACE_HPP
-#define SESHAT_CLUSTER_MOVE_PACE_HPP
+#ifndef SESHAT_CLUSTER_MOVE_THROTTLE_HPP
+#define SESHAT_CLUSTER_MOVE_THROTTLE_HPP
 
 #include <algorithm>
 #include <cstdint>
@@ -143,4 +143,4 @@ class MoveThrottle {
 
 }  // namespace seshat
 
-#endif  // SESHAT_CLUSTER_MOVE_PACE_HPP
+#endif  // SESHAT_CLUSTER_MOVE_THROTTLE_HPP

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/base/work_pool.hpp - a few threads for work that may wait for the disk.
+// seshat/base/thread_pool.hpp - a few threads for work that may wait for the disk.
 //
 // Order:   tasks start in the order in which they were posted, but several may run at once.
 // Bounds:  none; callers limit how much they post (for example, one read per client request).
 // Threads: any may post, without waiting. One owner calls start() and stop().
 // Copy:    this file and base/thread.hpp.
-#ifndef SESHAT_BASE_WORK_POOL_HPP
-#define SESHAT_BASE_WORK_POOL_HPP
+#ifndef SESHAT_BASE_THREAD_POOL_HPP
+#define SESHAT_BASE_THREAD_POOL_HPP
 
 #include <chrono>
 #include <condition_variable>
@@ -154,4 +154,4 @@ class PeriodicThread {
 
 }  // namespace seshat
 
-#endif  // SESHAT_BASE_WORK_POOL_HPP
+#endif  // SESHAT_BASE_THREAD_POOL_HPP

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/publishing.hpp - carries published messages to the subscribers of other nodes.
+// seshat/cluster/pubsub_relay.hpp - carries published messages to the subscribers of other nodes.
 //
 //   node 1                              node 2
 //   publish() ────── Published ───────> receive(), deliver_received_messages() ─> LocalSubscribers
@@ -21,8 +21,8 @@
 // Threads: the loop.
 // Needs:   base/clock.hpp, cluster/message_order.hpp, format/records.hpp. The owner sends the
 //          messages (Host).
-#ifndef SESHAT_CLUSTER_PUBLISHING_HPP
-#define SESHAT_CLUSTER_PUBLISHING_HPP
+#ifndef SESHAT_CLUSTER_PUBSUB_RELAY_HPP
+#define SESHAT_CLUSTER_PUBSUB_RELAY_HPP
 
 #include <algorithm>
 #include <cstddef>
@@ -390,4 +390,4 @@ inline void PubSubRelay::on_peer_down(NodeId peer) {
 
 }  // namespace seshat
 
-#endif  // SESHAT_CLUSTER_PUBLISHING_HPP
+#endif  // SESHAT_CLUSTER_PUBSUB_RELAY_HPP

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/copy_maker.hpp - makes this node's copy of the database.
+// seshat/sql/postgres/data_directory_builder.hpp - makes this node's copy of the database.
 //
 //   create   runs initdb, or unpacks a backup left by `seshat restore` of Seshat 1.0
 //   clone    runs pg_basebackup against the leader's server
@@ -12,8 +12,8 @@
 // Raft log. One connection stays open throughout, which proves that the primary has not changed.
 //
 // Threads: a thread of its own does the work.
-#ifndef SESHAT_SQL_POSTGRES_COPY_MAKER_HPP
-#define SESHAT_SQL_POSTGRES_COPY_MAKER_HPP
+#ifndef SESHAT_SQL_POSTGRES_DATA_DIRECTORY_BUILDER_HPP
+#define SESHAT_SQL_POSTGRES_DATA_DIRECTORY_BUILDER_HPP
 
 #include <sys/stat.h>
 #include <unistd.h>
@@ -42,9 +42,9 @@
 #include "seshat/sql/postgres/connection.hpp"
 #include "seshat/sql/postgres/home.hpp"
 #include "seshat/sql/postgres/installation.hpp"
-#include "seshat/sql/postgres/program.hpp"
 #include "seshat/sql/postgres/schema.hpp"
 #include "seshat/sql/postgres/settings.hpp"
+#include "seshat/sql/postgres/subprocess.hpp"
 #include "seshat/sql/postgres/wal_files.hpp"
 
 namespace seshat::postgres {
@@ -110,7 +110,7 @@ class DataDirectoryBuilder {
           made ? run_program("initdb", {"--sync-only", pgdata_option()}) : made;
       return synced ? Result<Lsn>(0) : synced.error();
     }
-    if (Result<void> reached = connect_to_primary(); !reached) return reached.error();
+    if (Result<void> reached = connect_to_source(); !reached) return reached.error();
     Result<Lsn> copied =
         method == CopyMethod::kRewind ? rewind_data_directory() : clone_with_basebackup();
     if (!copied && method == CopyMethod::kRewind && !is_cancelled_ &&
@@ -189,7 +189,7 @@ class DataDirectoryBuilder {
     return done;
   }
 
-  [[nodiscard]] Result<void> connect_to_primary() {
+  [[nodiscard]] Result<void> connect_to_source() {
     Result<std::unique_ptr<Connection>> opened = Connection::open(home_, {Port::kPrimary});
     if (!opened) return Error{"the primary can't be reached: " + opened.error().text};
     {
@@ -337,4 +337,4 @@ class DataDirectoryBuilder {
 
 }  // namespace seshat::postgres
 
-#endif  // SESHAT_SQL_POSTGRES_COPY_MAKER_HPP
+#endif  // SESHAT_SQL_POSTGRES_DATA_DIRECTORY_BUILDER_HPP

@@ -1,5 +1,5 @@
 // Messages between nodes: the test plays their clocks, their connections and their subscribers.
-#include "seshat/cluster/publishing.hpp"
+#include "seshat/cluster/pubsub_relay.hpp"
 
 #include <cstddef>
 #include <cstdint>
@@ -13,7 +13,7 @@
 
 #include "support/catch.hpp"
 
-namespace seshat::publishing_test {
+namespace seshat::pubsub_relay_test {
 namespace {
 
 using Texts = std::vector<std::string>;
@@ -321,4 +321,4 @@ TEST_CASE("messages stop waiting when they need too much memory", "[publishing]"
   CHECK(second.take().size() == 1);
 }
 
-}  // namespace seshat::publishing_test
+}  // namespace seshat::pubsub_relay_test

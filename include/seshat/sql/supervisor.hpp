@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/keeper.hpp - keeps this node's PostgreSQL in the role that the SQL group gives it.
+// seshat/sql/supervisor.hpp - keeps this node's PostgreSQL in the role that the SQL group gives it.
 //
 // The action depends on this node's copy of the database (CopyRole), and on its Raft role:
 //
@@ -25,8 +25,8 @@
 // 7. In a planned leadership transfer, the primary sends all its WAL to Raft and becomes a replica.
 //
 // Threads: one owner. The simulator runs this code with a model of PostgreSQL.
-#ifndef SESHAT_SQL_KEEPER_HPP
-#define SESHAT_SQL_KEEPER_HPP
+#ifndef SESHAT_SQL_SUPERVISOR_HPP
+#define SESHAT_SQL_SUPERVISOR_HPP
 
 #include <algorithm>
 #include <array>
@@ -705,4 +705,4 @@ inline void PostgresSupervisor::save_progress() {
 
 }  // namespace seshat::sql
 
-#endif  // SESHAT_SQL_KEEPER_HPP
+#endif  // SESHAT_SQL_SUPERVISOR_HPP

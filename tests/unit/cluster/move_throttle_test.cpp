@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "seshat/cluster/move_pace.hpp"
+#include "seshat/cluster/move_throttle.hpp"
 
 #include "support/catch.hpp"
 
-namespace seshat::move_pace_test {
+namespace seshat::move_throttle_test {
 namespace {
 
 // Returns the percentage of a minute in which a move works, at 100 MB/s. The activities are those of one
@@ -42,4 +42,4 @@ TEST_CASE("a move with a fixed rate ignores the clients", "[shards]") {
 }
 
 }  // namespace
-}  // namespace seshat::move_pace_test
+}  // namespace seshat::move_throttle_test

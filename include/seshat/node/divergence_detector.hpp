@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/state_check.hpp - checks whether the data of this node differs from that of others.
+// seshat/node/divergence_detector.hpp - checks whether the data of this node differs from that of others.
 //
 //   this node's digests ─────┐
 //   reports of other nodes ──┴──> compare_digests() ──> confirm, warn, or stop this node
@@ -9,8 +9,8 @@
 // cluster version (format/cluster_version.hpp).
 //
 // Threads: the event loop only. Needs: node/cluster_member.hpp.
-#ifndef SESHAT_NODE_STATE_CHECK_HPP
-#define SESHAT_NODE_STATE_CHECK_HPP
+#ifndef SESHAT_NODE_DIVERGENCE_DETECTOR_HPP
+#define SESHAT_NODE_DIVERGENCE_DETECTOR_HPP
 
 #include <algorithm>
 #include <cstddef>
@@ -178,4 +178,4 @@ class DivergenceDetector {
 
 }  // namespace seshat
 
-#endif  // SESHAT_NODE_STATE_CHECK_HPP
+#endif  // SESHAT_NODE_DIVERGENCE_DETECTOR_HPP

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/sql_keys.hpp - gives SQL access to Redis keys. It implements sql/keys.hpp.
+// seshat/server/sql_redis_bridge.hpp - gives SQL access to Redis keys. It implements sql/redis_bridge.hpp.
 //
 // A Redis command from an SQL query runs through an in-process client, and is forwarded to the
 // leader of its shard. Commands from seshat.at_commit() wait as rows in an outbox table. A batch of
 // these rows becomes one log entry per shard (kv/outbox.hpp).
 //
-// Threads: see sql/keys.hpp. The event loop makes all other calls.
-#ifndef SESHAT_SERVER_SQL_KEYS_HPP
-#define SESHAT_SERVER_SQL_KEYS_HPP
+// Threads: see sql/redis_bridge.hpp. The event loop makes all other calls.
+#ifndef SESHAT_SERVER_SQL_REDIS_BRIDGE_HPP
+#define SESHAT_SERVER_SQL_REDIS_BRIDGE_HPP
 
 #include <algorithm>
 #include <array>
@@ -31,7 +31,7 @@
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server.hpp"
-#include "seshat/sql/keys.hpp"
+#include "seshat/sql/redis_bridge.hpp"
 
 namespace seshat {
 
@@ -270,4 +270,4 @@ class SqlRedisBridge final : public sql::RedisBridge {
 
 }  // namespace seshat
 
-#endif  // SESHAT_SERVER_SQL_KEYS_HPP
+#endif  // SESHAT_SERVER_SQL_REDIS_BRIDGE_HPP
