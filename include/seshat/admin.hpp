@@ -44,8 +44,8 @@ class HttpEndpoint {
     HttpsFiles tls;
     // Callback that asks the event loop to call publish_metrics() soon. It runs on the HTTP thread.
     std::function<void()> request_metrics;
-    // Callback that tells the event loop to start (true) or stop (false) writing to event_feed(). It
-    // runs on the HTTP thread.
+    // Callback that tells the event loop to start (true) or stop (false) writing to event_feed().
+    // It runs on the HTTP thread.
     std::function<void(bool)> set_events_enabled = [](bool) {};
     // Time limit of a connection, from accept to close. Event streams are exempt.
     std::chrono::milliseconds max_connection_time{10'000};
@@ -62,7 +62,8 @@ class HttpEndpoint {
   // Sets the password that HTTP clients must send. Changing it to a non-empty password closes all
   // event streams, so that browsers must authenticate again.
   virtual void set_password(std::string password) = 0;
-  // Sets the HTTP addresses of all nodes. A web page loaded from one of these addresses may read this node's events.
+  // Sets the HTTP addresses of all nodes. A web page loaded from one of these addresses may read
+  // this node's events.
   virtual void set_member_addresses(std::vector<std::string> addresses) = 0;
   // Switches to new TLS files. Requests in flight are aborted.
   virtual void set_tls(HttpsFiles tls) = 0;

@@ -63,7 +63,8 @@ class Writer final : public RecordSink {
   [[nodiscard]] Result<void> finish() override;
 
  private:
-  // Compresses and writes one block. The first call also writes the file header. The INFO block is inserted before the first block that is not SQL.
+  // Compresses and writes one block. The first call also writes the file header. The INFO block is
+  // inserted before the first block that is not SQL.
   [[nodiscard]] Result<void> write_block(std::string_view kind, std::string_view contents);
 
   struct ContextDeleter {
@@ -86,7 +87,8 @@ class Reader final : public RecordSource {
   // Reads up to `size` bytes into `into`, and returns how many. A short read means end of file.
   using Read = std::function<Result<std::size_t>(char* into, std::size_t size)>;
 
-  // Opens a backup and reads it up to the first record. If the backup has an SQL database, `on_sql` receives it in chunks. Error messages say "the file"; the caller adds its name.
+  // Opens a backup and reads it up to the first record. If the backup has an SQL database, `on_sql`
+  // receives it in chunks. Error messages say "the file"; the caller adds its name.
   [[nodiscard]] static Result<std::unique_ptr<Reader>> open(Read read, Writer::Write on_sql = {}) {
     std::unique_ptr<Reader> reader(new Reader(std::move(read)));
     reader->on_sql_chunk_ = std::move(on_sql);

@@ -53,8 +53,9 @@
 
 namespace seshat::cli {
 
-// Runs the subcommand named by arguments[0], and returns the exit code. `arguments` does not include the program name. Returns nullopt for `join` or if there is no subcommand: the caller must
-// then start a node, with `arguments` as its flags.
+// Runs the subcommand named by arguments[0], and returns the exit code. `arguments` does not
+// include the program name. Returns nullopt for `join` or if there is no subcommand: the caller
+// must then start a node, with `arguments` as its flags.
 [[nodiscard]] std::optional<int> run_subcommand(Arguments& arguments,
                                                 const Environment& environment, std::ostream& out,
                                                 std::ostream& err);

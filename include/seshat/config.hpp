@@ -675,7 +675,8 @@ class SettingsReader {
   std::vector<SettingFlag> setting_flags_;
   // The paths of the settings that the user has set explicitly.
   GivenKeys given_keys_;
-  // The settings with invalid values. Violations of rules that involve these settings are not reported.
+  // The settings with invalid values. Violations of rules that involve these settings are not
+  // reported.
   std::set<std::string, std::less<>> invalid_keys_;
   bool is_file_unreadable_ = false;  // if true, rules between settings are not checked
 };

@@ -177,8 +177,9 @@ class Database {
   [[nodiscard]] Result<Rows> scan(std::string_view prefix) const {
     return run_and_wait<Rows>([&](auto done) { scan(prefix, std::move(done)); });
   }
-  // Executes a Redis command, such as {"INCR", "visits"}, and returns its reply. docs/commands.md lists the commands. An error reply becomes a DatabaseError. Subscriptions fail with kRefused. Each call
-  // has a new session, so SELECT, WATCH and MULTI do not affect the next one.
+  // Executes a Redis command, such as {"INCR", "visits"}, and returns its reply. docs/commands.md
+  // lists the commands. An error reply becomes a DatabaseError. Subscriptions fail with kRefused.
+  // Each call has a new session, so SELECT, WATCH and MULTI do not affect the next one.
   Result<resp::Value> command(const std::vector<std::string_view>& words) {
     return run_and_wait<resp::Value>([&](auto done) { command(words, std::move(done)); });
   }

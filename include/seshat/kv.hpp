@@ -91,10 +91,12 @@ inline constexpr std::string_view kReadTooLarge =
 // has selected. If `is_urgent`, slow checks may be left until the entry is applied.
 [[nodiscard]] std::string check_write(const Command& command, Args args, const Limits& limits,
                                       std::uint32_t database = 0, bool is_urgent = false);
-// The maximum number of keys in a DEL that is logged as OperationType::kDelete. That type has no work limit, so a DEL with more keys is logged as kCommand instead.
+// The maximum number of keys in a DEL that is logged as OperationType::kDelete. That type has no
+// work limit, so a DEL with more keys is logged as kCommand instead.
 inline constexpr std::size_t kMaxPlainKeys = 16;
 // Returns the log operation for a write that has passed check_write(). A simple SET or DEL in
-// database 0 gets a compact type of its own (format/records.hpp). The operation refers to the bytes of `args`, so these bytes must outlive the operation.
+// database 0 gets a compact type of its own (format/records.hpp). The operation refers to the bytes
+// of `args`, so these bytes must outlive the operation.
 [[nodiscard]] Operation operation_of(const Command& command, Args args, const Limits& limits,
                                      std::uint32_t database = 0);
 // Returns whether `operation` is well formed and within `limits`. The leader checks this before it

@@ -34,8 +34,8 @@ inline constexpr std::uint64_t kMaxTickIntervalMs = 1000;
 class Node final : public LocalNode, private LeadershipObserver {
  public:
   // Starts a node: restores its state from disk and opens the peer port. The node calls one of
-  // `callbacks` whenever process_events() has work. After an error, no thread is left running. This function
-  // is a template so that src/units/node.cpp can compile it once for all callers.
+  // `callbacks` whenever process_events() has work. After an error, no thread is left running. This
+  // function is a template so that src/units/node.cpp can compile it once for all callers.
   template <class = void>
   [[nodiscard]] static Result<std::unique_ptr<LocalNode>> start(const Config& config,
                                                                 NodeEnvironment environment,
@@ -179,7 +179,8 @@ class Node final : public LocalNode, private LeadershipObserver {
   void tick_placement();
   // Notifies this node's components of the shards whose replica or remote leader has changed.
   void refresh_placement();
-  // Records the fatal error in `what`, logs it with the message `headline`, and fails all pending requests.
+  // Records the fatal error in `what`, logs it with the message `headline`, and fails all pending
+  // requests.
   void fail_fatally(std::string what, std::string_view headline);
   void log_status_changes();
   // Sends this node's status to its peers. Stops the node if its data differs from the other

@@ -85,9 +85,9 @@ class GrpcNetwork final : public Network {
   // An error says why the address can't be used.
   static Result<std::unique_ptr<GrpcNetwork>> start(PeerOptions options, PeerEvents& events,
                                                     const Logger& log);
-  // Ends all streams and waits until gRPC has released them. That usually takes tens of milliseconds, or
-  // about a second if a peer does not respond. It also waits for running snapshot I/O and
-  // PeerEvents callbacks. No callback is made afterwards.
+  // Ends all streams and waits until gRPC has released them. That usually takes tens of
+  // milliseconds, or about a second if a peer does not respond. It also waits for running snapshot
+  // I/O and PeerEvents callbacks. No callback is made afterwards.
   ~GrpcNetwork() override;
   GrpcNetwork(const GrpcNetwork&) = delete;
   GrpcNetwork& operator=(const GrpcNetwork&) = delete;
@@ -96,7 +96,8 @@ class GrpcNetwork final : public Network {
   void set_hello(Hello hello) override;
   void set_security(PeerSecurity security) override;
   void set_peers(const std::map<NodeId, std::string>& dial) override;
-  // Queues a Raft message. If the queue is full or the stream is down, the message is dropped and counted.
+  // Queues a Raft message. If the queue is full or the stream is down, the message is dropped and
+  // counted.
   void send(GroupId group, raft::Message message) override;
   PeerLink::PushResult send_forwarded(NodeId to, Forwarded forwarded) override {
     return enqueue_message(to, std::move(forwarded));

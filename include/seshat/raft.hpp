@@ -317,7 +317,8 @@ struct ReadResult {
   std::uint64_t round = 0;  // the heartbeat round that confirmed the read; 0 for a lease read
 };
 
-// A request to read log entries from disk: a follower needs them, but they are no longer in memory. Pass the entries to fetched().
+// A request to read log entries from disk: a follower needs them, but they are no longer in memory.
+// Pass the entries to fetched().
 struct Fetch {
   NodeId peer;
   Index from;
@@ -560,8 +561,8 @@ class Raft {
   }
   // Returns the index of the entry that set configuration(), or 0 for the founding members.
   [[nodiscard]] Index configuration_index() const { return configurations_.back().index; }
-  // Sets Config::voters after construction, if the founding members were not known before. All founders
-  // must use the same list. Aborts if the log is not empty.
+  // Sets Config::voters after construction, if the founding members were not known before. All
+  // founders must use the same list. Aborts if the log is not empty.
   void bootstrap(std::vector<NodeId> voters) {
     require(log_.last_index() == Index{}, "a group with entries was bootstrapped");
     std::sort(voters.begin(), voters.end());
@@ -645,7 +646,8 @@ class Raft {
 
   // ---- Advanced: lost and deleted data (not in the paper) ---------------------------------------
 
-  // Allows or forbids this node to vote and campaign. A node without data may have voted before its data was lost. Do not let such a node vote until a leader has admitted it.
+  // Allows or forbids this node to vote and campaign. A node without data may have voted before its
+  // data was lost. Do not let such a node vote until a leader has admitted it.
   void set_may_vote(bool may_vote) { may_vote_ = may_vote; }
   // Returns whether this node may vote: set_may_vote() allows it, and no data is known to be
   // missing.
@@ -1275,8 +1277,10 @@ inline std::uint64_t Raft::max_tick_ms() const {
 
 // Returns the value of ticked_ms_ at which the next heartbeat is due.
 //
-// An idle leader sends as few heartbeats as two rules allow: followers must keep withholding their votes, and two heartbeats must fit into an election timeout. An unused lease may expire; the next read then starts a heartbeat round. All groups of a node send heartbeats at the same multiples of its clock, so that they
-// share one wake-up and one network frame.
+// An idle leader sends as few heartbeats as two rules allow: followers must keep withholding their
+// votes, and two heartbeats must fit into an election timeout. An unused lease may expire; the next
+// read then starts a heartbeat round. All groups of a node send heartbeats at the same multiples of
+// its clock, so that they share one wake-up and one network frame.
 inline std::uint64_t Raft::heartbeat_due_ms() const {
   const bool uses_lease = ticked_ms_ - last_lease_read_ms_ <= kIdleAfterMs;
   const std::uint64_t idle_interval_ms =
@@ -1390,7 +1394,9 @@ inline bool Raft::admit_term(std::uint64_t now_ms, const Message& message) {
   return true;
 }
 
-// Rejects a request of an older term, so that its sender learns the current term (§5.1). The sender may lead the current term by now, and could mistake the reply for the answer to a current request. So the reply holds only the term.
+// Rejects a request of an older term, so that its sender learns the current term (§5.1). The sender
+// may lead the current term by now, and could mistake the reply for the answer to a current
+// request. So the reply holds only the term.
 inline void Raft::reply_to_stale_request(const Message& message) {
   if (const auto* vote = std::get_if<RequestVote>(&message.body)) {
     send_when_saved(message.from, RequestVoteReply{false, vote->pre_vote});
@@ -1507,7 +1513,9 @@ inline bool Raft::is_eligible_to_lead() const {
   return may_vote() && may_be_voter() && !disk_stalled() && !installing_snapshot_;
 }
 
-// Returns whether this node is a voter in the last committed configuration or in a later one. A removed node still stands for election until it knows that its removal has committed. Its log may be the only one that is long enough to win, and to commit the removal (thesis 4.2.2).
+// Returns whether this node is a voter in the last committed configuration or in a later one. A
+// removed node still stands for election until it knows that its removal has committed. Its log may
+// be the only one that is long enough to win, and to commit the removal (thesis 4.2.2).
 inline bool Raft::may_be_voter() const {
   for (std::size_t i = configurations_.size(); i-- > 0;) {
     if (configurations_[i].configuration.is_voter(config_.id)) return true;
@@ -2141,9 +2149,10 @@ inline void Raft::installed(std::uint64_t) {
 
 // ---- Empty replicas -----------------------------------------------------------------------------
 
-// Turns this removed node into an empty replica, which has no data. An outdated candidate may still count this node as a voter, and an empty log would never reject that candidate. So an empty replica must not vote. The replica
-// votes again after a leader has added it back and has sent it a snapshot with that membership
-// change.
+// Turns this removed node into an empty replica, which has no data. An outdated candidate may still
+// count this node as a voter, and an empty log would never reject that candidate. So an empty
+// replica must not vote. The replica votes again after a leader has added it back and has sent it a
+// snapshot with that membership change.
 inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
   const bool is_busy = last_applied_ != commit_index_ || !pending_writes_.empty() || has_ready();
   if (is_leader() || installing_snapshot_ || is_empty_ || is_busy || last_applied_ == Index{})
@@ -2187,7 +2196,9 @@ inline void Raft::request_snapshot_for_empty_peer(Peer& peer, const AppendEntrie
 //   restart_replication()  ── catch_up_index ──────────>  begin_catch_up(): it does not vote
 //                          ── entries, or a snapshot ──>  end_catch_up_if_done()
 //
-// The member's replies still count for leases and for check quorum. This is safe, because there they promise only that the member will not vote soon. The leader thus stays in office while the member catches up.
+// The member's replies still count for leases and for check quorum. This is safe, because there
+// they promise only that the member will not vote soon. The leader thus stays in office while the
+// member catches up.
 
 // Returns whether a refusal proves that the peer has lost entries that it acknowledged. The refusal
 // must answer a round that was sent after the acknowledgement arrived; otherwise it may just be a

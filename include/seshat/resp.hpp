@@ -81,7 +81,8 @@ struct Limits {
     limits.max_arguments = std::max(limits.max_arguments, size_bytes / kBytesPerArgument);
     return limits;
   }
-  // Returns limits that restrict only nesting. These limits are meant for data that this program wrote itself.
+  // Returns limits that restrict only nesting. These limits are meant for data that this program
+  // wrote itself.
   [[nodiscard]] static constexpr Limits none() {
     constexpr std::size_t kUnlimited = static_cast<std::size_t>(-1) / 2;
     return {kUnlimited, kUnlimited, kUnlimited, 32};
@@ -134,7 +135,8 @@ class RequestParser {
   [[nodiscard]] std::size_t consumed() const { return consumed_bytes_; }
 
   // Returns the command name and its arguments after parse() has returned kComplete. The views are
-  // valid until the next parse() or until the read buffer moves. They point into that buffer. Only the arguments of an inline command with quotes are copied into the parser.
+  // valid until the next parse() or until the read buffer moves. They point into that buffer. Only
+  // the arguments of an inline command with quotes are copied into the parser.
   [[nodiscard]] std::span<const std::string_view> args() const { return args_; }
 
   // Returns the text of the error reply after parse() has failed, without the leading '-'.
@@ -253,7 +255,8 @@ class Writer {
     integer(value);
   }
   // Begins the attributes of a reply (spec: Attributes). Write `count` key-value pairs next, and
-  // then the reply. In RESP2, which has no attributes, it writes nothing and returns false. The caller must then omit the pairs.
+  // then the reply. In RESP2, which has no attributes, it writes nothing and returns false. The
+  // caller must then omit the pairs.
   [[nodiscard]] bool attribute(std::size_t count) {
     if (!is_resp3()) return false;
     write_aggregate_header('|', count);
@@ -268,7 +271,8 @@ class Writer {
   void big_number(std::string_view decimal) {
     is_resp3() ? write_line('(', decimal) : bulk(decimal);
   }
-  // Writes a text to be shown as it is (spec: Verbatim strings). `format` is "txt" or "mkd". A format that is not three bytes long is replaced by "txt". RESP2 gets a bulk string.
+  // Writes a text to be shown as it is (spec: Verbatim strings). `format` is "txt" or "mkd". A
+  // format that is not three bytes long is replaced by "txt". RESP2 gets a bulk string.
   void verbatim(std::string_view format, std::string_view text) {
     if (!is_resp3()) return bulk(text);
     write_header('=', static_cast<std::int64_t>(text.size() + 4));

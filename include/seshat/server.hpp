@@ -36,14 +36,15 @@ class Server {
   [[nodiscard]] virtual Result<void> run() = 0;
 
   // ---- For programs that embed the server
-  // Executes `requests` (RESP), and passes the replies to `answer`, which runs on the event loop. If the
-  // server ends first, `answer` is destroyed without being called.
+  // Executes `requests` (RESP), and passes the replies to `answer`, which runs on the event loop.
+  // If the server ends first, `answer` is destroyed without being called.
   virtual void execute(std::string requests, ReplyCallback answer) = 0;
   // Shuts the server down as SIGTERM does, so that run() returns.
   virtual void stop() = 0;
 };
 
-// Calls load_settings(), and also checks client.acl_file. That check needs the server's command table.
+// Calls load_settings(), and also checks client.acl_file. That check needs the server's command
+// table.
 template <class = void>
 [[nodiscard]] Settings load_server_settings(const Arguments& arguments,
                                             const Environment& environment);

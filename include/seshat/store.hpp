@@ -325,7 +325,8 @@ class Store final : public Storage {
   }
   void process_queued_work(WorkBatch& round);
   [[nodiscard]] bool write_log(WorkBatch& round);
-  // Marks the store as failed after a write error. A failed sync may be the real cause, so the function first lets a running sync finish and report its own error.
+  // Marks the store as failed after a write error. A failed sync may be the real cause, so the
+  // function first lets a running sync finish and report its own error.
   void fail_after_write_error(const std::string& what) {
     const std::lock_guard after_the_sync(wal_sync_mutex_);
     report_fatal_error(what);
@@ -355,8 +356,8 @@ class Store final : public Storage {
     round.log_compactions = take_ready_log_compactions({});
     if (write_log(round)) record_synced_sequence(sync_and_report(round));
   }
-  // Adds `new_compactions` to the waiting log compactions. Removes and returns the compactions that may
-  // run now, because the changes of their entries are in RocksDB.
+  // Adds `new_compactions` to the waiting log compactions. Removes and returns the compactions that
+  // may run now, because the changes of their entries are in RocksDB.
   [[nodiscard]] std::vector<LogCompaction> take_ready_log_compactions(
       std::vector<LogCompaction> new_compactions) {
     for (LogCompaction& cut : new_compactions) {
@@ -413,7 +414,9 @@ class Store final : public Storage {
   // Syncs RocksDB's WAL and reports the writes in `round` as durable. Returns the RocksDB sequence
   // number up to which everything is durable, or 0 if the sync failed.
   [[nodiscard]] std::uint64_t sync_and_report(const WorkBatch& round);
-  // Writes `sequence` to the synced sequence file. That file records how far RocksDB is synced, so that the next start can detect lost data. The file may safely lag, so on_synced need not wait for this write.
+  // Writes `sequence` to the synced sequence file. That file records how far RocksDB is synced, so
+  // that the next start can detect lost data. The file may safely lag, so on_synced need not wait
+  // for this write.
   void record_synced_sequence(std::uint64_t sequence) {
     if (sequence == 0) return;
     const std::lock_guard one_at_a_time(wal_sync_mutex_);

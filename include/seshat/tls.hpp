@@ -96,8 +96,8 @@ class Context {
   [[nodiscard]] std::optional<PemFileProblem> expiry_warning() const { return expiry_warning_; }
   // Returns when our certificate expires, in seconds since 1970, or 0 without a certificate.
   [[nodiscard]] std::int64_t expires_at_secs() const { return expires_at_secs_; }
-  // Verifies our own certificate against PemFiles::ca_certificates, as other nodes will. Returns the reason
-  // if that fails, and nullopt otherwise.
+  // Verifies our own certificate against PemFiles::ca_certificates, as other nodes will. Returns
+  // the reason if that fails, and nullopt otherwise.
   [[nodiscard]] std::optional<std::string> why_not_signed_by_authority() const;
   // Returns OpenSSL's SSL_CTX.
   [[nodiscard]] NativeContext* native_handle() const { return native_handle_.get(); }

@@ -5,10 +5,13 @@
 //   "1766313600.9f86d081..."     a token: its expiry (Unix time in seconds), a dot, a signature
 //
 // A browser can't send a password with an event stream (EventSource), only a URL. URLs end up in
-// histories and logs, so they must not contain the password. The URL carries a token instead, which expires after a minute.
+// histories and logs, so they must not contain the password. The URL carries a token instead, which
+// expires after a minute.
 //
-// The key of the signature (HMAC-SHA-256) is derived from the password that all nodes share. So each
-// node accepts the tokens of the others without asking them. An attacker could use an old token to test password guesses offline. To make each guess slow, deriving the key takes kPbkdf2Iterations steps.
+// The key of the signature (HMAC-SHA-256) is derived from the password that all nodes share. So
+// each node accepts the tokens of the others without asking them. An attacker could use an old
+// token to test password guesses offline. To make each guess slow, deriving the key takes
+// kPbkdf2Iterations steps.
 //
 // Threads: none inside. Needs: GnuTLS, which libmicrohttpd uses, too.
 #ifndef SESHAT_ADMIN_BROWSER_ACCESS_HPP
@@ -51,8 +54,8 @@ class AccessTokens {
   static constexpr unsigned kPbkdf2Iterations = 100'000;
   static constexpr std::size_t kHashBytes = 32;
 
-  // Derives `signing_key_` from `password`, unless that was done already. Returns false if the password is
-  // empty or GnuTLS fails.
+  // Derives `signing_key_` from `password`, unless that was done already. Returns false if the
+  // password is empty or GnuTLS fails.
   [[nodiscard]] bool derive_key(const std::string& password);
   // Returns the HMAC-SHA256 of a token's expiry time as hex digits, or "" if GnuTLS fails.
   [[nodiscard]] std::string signature(std::string_view expiry) const;
@@ -146,7 +149,8 @@ inline std::string sha256_base64(std::string_view text) {
 }
 
 // Returns the value of the Content-Security-Policy header. The policy lets the page connect to
-// `members`, the HTTP addresses of all nodes. A policy can't name an IPv6 address. So if a member has one, the policy allows every host.
+// `members`, the HTTP addresses of all nodes. A policy can't name an IPv6 address. So if a member
+// has one, the policy allows every host.
 [[nodiscard]] inline std::string content_security_policy(std::string_view script_hashes,
                                                          const std::vector<std::string>& members,
                                                          bool has_tls) {

@@ -662,8 +662,9 @@ class HttpServer final : public HttpEndpoint {
     add_header(response, "Connection", "close");
   }
 
-  // Adds the CORS headers that let `origin` read the response. check_request() has checked the origin.
-  // Browsers count client certificates as credentials, so Allow-Credentials is needed as well.
+  // Adds the CORS headers that let `origin` read the response. check_request() has checked the
+  // origin. Browsers count client certificates as credentials, so Allow-Credentials is needed as
+  // well.
   static void add_cors_headers(const Response& response, std::string_view origin) {
     if (origin.empty()) return;
     add_header(response, "Access-Control-Allow-Origin", origin);

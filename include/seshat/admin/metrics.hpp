@@ -4,8 +4,8 @@
 //   event loop ── ServerMetrics ──> render_metrics_page() ──> Prometheus
 //
 // The page has at most kMaxSeries series, whatever clients send: only commands that exist have
-// labels. If there are many groups, peers or commands, the busiest have labels of their own, and the
-// others are added up as "other".
+// labels. If there are many groups, peers or commands, the busiest have labels of their own, and
+// the others are added up as "other".
 //
 // docs/monitoring.md explains the metrics.
 //
@@ -198,7 +198,8 @@ inline double process_cpu_secs() {
 #endif
 }
 
-// The maximum numbers of Raft groups, peers and commands that get their own Prometheus label. The busiest are chosen, and the rest are added up as "other".
+// The maximum numbers of Raft groups, peers and commands that get their own Prometheus label. The
+// busiest are chosen, and the rest are added up as "other".
 inline constexpr std::size_t kMaxLabeledGroups = 10;
 inline constexpr std::size_t kMaxLabeledPeers = 50;
 inline constexpr std::size_t kMaxLabeledCommands = 150;

@@ -76,7 +76,8 @@ struct PageContext {
   const ServerMetrics* metrics = nullptr;  // null: the event loop has not answered in time
   bool has_started = true;                 // whether the event loop has started
   std::uint64_t loop_inactive_ms = 0;      // time since the event loop last ran
-  // The next three fields are filled in only if the requested page needs them (Page::required_input).
+  // The next three fields are filled in only if the requested page needs them
+  // (Page::required_input).
   std::string token = {};
   std::string_view cluster_page = {};
   std::string content_security_policy = {};
@@ -160,7 +161,8 @@ inline PageResponse render_readiness(const PageContext& view) {
   return unavailable_response("this node is catching up: " + behind);
 }
 
-// Answers /sql: 200 if this node can serve SQL clients. The page needs no password, so it does not reveal the details of a failure. `seshat sql status` shows them.
+// Answers /sql: 200 if this node can serve SQL clients. The page needs no password, so it does not
+// reveal the details of a failure. `seshat sql status` shows them.
 inline PageResponse render_sql_readiness(const PageContext& view) {
   if (view.metrics == nullptr) return no_metrics_response(view);
   if (view.metrics->is_stopping) return unavailable_response("this node is stopping");
@@ -289,7 +291,9 @@ inline std::string decode_basic_auth(std::string_view header) {
 }  // namespace admin_detail
 
 // Checks a request against the access rules. Returns the error response, or nullopt if the request
-// is allowed. The Host header is checked to prevent DNS rebinding. A request without that header is exempt, because browsers always send it. A request with the password is exempt too, because a browser sends a password only to the site where the user entered it.
+// is allowed. The Host header is checked to prevent DNS rebinding. A request without that header is
+// exempt, because browsers always send it. A request with the password is exempt too, because a
+// browser sends a password only to the site where the user entered it.
 [[nodiscard]] inline std::optional<PageResponse> check_request(const HttpRequest& request,
                                                                const Page* page,
                                                                const HttpAccessRules& access) {

@@ -157,7 +157,8 @@ class AtomicFile {
     if (std::filesystem::is_directory(path, ignored)) {
       return Error{path + " is a directory: name a file in it"};
     }
-    // Refuse special files. Otherwise the rename in commit() could replace /dev/null or /dev/stdout for the whole machine.
+    // Refuse special files. Otherwise the rename in commit() could replace /dev/null or /dev/stdout
+    // for the whole machine.
     const std::filesystem::file_status status = std::filesystem::symlink_status(path, ignored);
     if (std::filesystem::exists(status) && !std::filesystem::is_regular_file(status)) {
       return Error{path +

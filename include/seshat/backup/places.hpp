@@ -57,7 +57,8 @@ class InputFile {
     return buffered_bytes + *got;
   }
 
-  // Restarts reading at the first byte. A pipe or a URL can't seek, so the first rewind() copies it to a temporary file. For such an input, call rewind() once before the first read().
+  // Restarts reading at the first byte. A pipe or a URL can't seek, so the first rewind() copies it
+  // to a temporary file. For such an input, call rewind() once before the first read().
   [[nodiscard]] Result<void> rewind() {
     if (Result<void> copied = size_bytes_ == 0 ? copy_to_temporary_file() : Result<void>(); !copied)
       return copied;

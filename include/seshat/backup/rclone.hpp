@@ -42,7 +42,8 @@ namespace seshat::backup {
   return Error{"a URL must begin with s3://, gs://, azure:// or rclone://"};
 }
 
-// An rclone child process. Its stdin and stdout are one socket rather than pipes, so that writing to an rclone that has exited raises no SIGPIPE.
+// An rclone child process. Its stdin and stdout are one socket rather than pipes, so that writing
+// to an rclone that has exited raises no SIGPIPE.
 class Rclone {
  public:
   static constexpr std::string_view kNotFoundMessage = "there is no such file or folder";

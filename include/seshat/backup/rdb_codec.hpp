@@ -30,7 +30,8 @@
 // The numbers in these headers are little-endian. Every length is checked before it is used.
 //
 // After the first error, every function of RdbInput returns 0 or nothing. So a caller can read
-// several parts and check once. Loops over a count from the file must check is_valid() in each iteration.
+// several parts and check once. Loops over a count from the file must check is_valid() in each
+// iteration.
 //
 // Memory:  a 64 kB buffer, plus the string being read. That string grows only as bytes arrive, so a
 //          false length in the file can't cause a large allocation.
@@ -514,7 +515,9 @@ inline void append_rdb_library(std::string_view code, std::string& out) {
   return kRdbTypeBytes.at(static_cast<std::size_t>(type));
 }
 
-// Appends the RDB header of a collection with `count` elements. A hash with expiring fields also gets a base time. RDB stores each expiry as (time - base + 1), so a base of 1 leaves the times unchanged.
+// Appends the RDB header of a collection with `count` elements. A hash with expiring fields also
+// gets a base time. RDB stores each expiry as (time - base + 1), so a base of 1 leaves the times
+// unchanged.
 inline void append_rdb_collection_header(RecordType type, std::uint64_t count, std::string& out) {
   if (type == RecordType::kExpiringHash) append_little_endian(out, 1, 8);
   append_rdb_length(count, out);

@@ -146,7 +146,9 @@ class RdbReader final : public RecordSource {
   // count.
   [[nodiscard]] const BackupInfo& info() const override { return info_; }
 
-  // Reads the next record. Returns false only at the end of a complete, undamaged file. If the file had keys of unsupported types, the last call returns an error instead. skip_unsupported_types() suppresses that error.
+  // Reads the next record. Returns false only at the end of a complete, undamaged file. If the file
+  // had keys of unsupported types, the last call returns an error instead. skip_unsupported_types()
+  // suppresses that error.
   [[nodiscard]] Result<bool> next(Record& record) override {
     while (input_.is_valid() && !has_read_eof_) {
       if (element_reader_) {

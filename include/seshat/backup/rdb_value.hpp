@@ -412,7 +412,8 @@ class RdbStreamWriter {
   }
 
   // Appends the buffered entries to `out` as one stream node (a listpack). The node's header
-  // (Redis' master entry) is built here, because it contains the entry count. The header's list of shared field names is left empty.
+  // (Redis' master entry) is built here, because it contains the entry count. The header's list of
+  // shared field names is left empty.
   void write_node(std::string& out) {
     ListpackBuilder node;
     node.add_integer(static_cast<std::int64_t>(node_entry_count_));
@@ -675,7 +676,8 @@ class RdbElementReader {
     return score;
   }
 
-  // Reads the next packed string, such as a listpack, and puts its elements into `unpacked_elements_`.
+  // Reads the next packed string, such as a listpack, and puts its elements into
+  // `unpacked_elements_`.
   void unpack_next_container() {
     unpacked_index_ = 0;
     unpacked_elements_.clear();

@@ -7,7 +7,8 @@
 //
 // copy_records() connects the two. It calls the sink's finish() only if every record has arrived.
 //
-// Records hold the data as a client sees it, independent of the storage format. So every later release can restore them. docs/backup.md describes their bytes.
+// Records hold the data as a client sees it, independent of the storage format. So every later
+// release can restore them. docs/backup.md describes their bytes.
 //
 // Threads: none inside; one owner for each object.
 // Copy:    this file and the three that it includes from base/.
@@ -268,7 +269,9 @@ inline void append_record(const Record& record, std::string& out) {
 //   XGROUP CREATECONSUMER group consumer [seen-ms active-ms]   0: never active
 //   XCLAIM group consumer 0 id TIME ms RETRYCOUNT number FORCE JUSTID      a pending entry
 //
-// The parts come in this order. XSETID can't create a stream, so an empty stream begins with a dummy XADD (see empty_stream_part()). SESHAT.XRESTORE creates a stream from its parts. A part is serialized as a varint word count, followed by the size-prefixed words.
+// The parts come in this order. XSETID can't create a stream, so an empty stream begins with a
+// dummy XADD (see empty_stream_part()). SESHAT.XRESTORE creates a stream from its parts. A part is
+// serialized as a varint word count, followed by the size-prefixed words.
 // ---- Parts of streams ---------------------------------------------------------------------------
 
 // One item of a Redis stream, such as an entry or a consumer group, expressed as the arguments of
@@ -514,9 +517,9 @@ inline void add_to_record_stats(const Record& record, RecordStats& contents) {
   if (record.is_first_of_key()) ++contents.key_count;
 }
 
-// Reads all records and returns their statistics. Use it to validate a source before copy_records(),
-// because a source may report damage only at its end. `on_record` is called after each record, with
-// the number of keys so far.
+// Reads all records and returns their statistics. Use it to validate a source before
+// copy_records(), because a source may report damage only at its end. `on_record` is called after
+// each record, with the number of keys so far.
 [[nodiscard]] inline Result<RecordStats> collect_record_stats(
     RecordSource& source, const std::function<void(std::uint64_t)>& on_record = nullptr) {
   RecordStats contents;

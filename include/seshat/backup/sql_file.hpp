@@ -32,7 +32,8 @@ inline constexpr std::string_view kSqlSuffix = ".sql.tar";
 inline constexpr std::string_view kRestoredSqlFile = "restored.tar";
 // Name of the last file in the tar archive of an SQL backup. That file holds the checksum.
 inline constexpr std::string_view kSqlTrailerFileName = "seshat-backup";
-// Name of the first file in the tar archive of an SQL backup. That file records the backup's folder in the WAL archive, and its starting WAL position.
+// Name of the first file in the tar archive of an SQL backup. That file records the backup's folder
+// in the WAL archive, and its starting WAL position.
 inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
 
 // Returns one file of a tar archive, in the ustar format. `name` must be shorter than 100 bytes.

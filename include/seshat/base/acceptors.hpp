@@ -153,7 +153,8 @@ inline asio::error_code Acceptors::listen(const Protocol::endpoint& address,
   }
 }
 
-// Accepts one connection, and waits for the next. If accepting fails, the connection stays queued. The retry is then delayed by 1 ms to avoid a busy loop.
+// Accepts one connection, and waits for the next. If accepting fails, the connection stays queued.
+// The retry is then delayed by 1 ms to avoid a busy loop.
 inline void Acceptors::accept(Listener& listener) {
   Socket socket(io_);
   asio::error_code error = asio::error::no_descriptors;

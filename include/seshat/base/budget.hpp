@@ -8,8 +8,8 @@
 // Once the budget is exceeded, lookups return kNotInMemory.
 //
 // Work is counted, not measured by a clock, so that every replica stops an entry at the same point.
-// One work unit is the time to read a byte, about a nanosecond. `make slow-test` compares the counts with
-// the time that the work really takes.
+// One work unit is the time to read a byte, about a nanosecond. `make slow-test` compares the
+// counts with the time that the work really takes.
 //
 // Threads: none inside; one owner.
 #ifndef SESHAT_BASE_BUDGET_HPP
@@ -27,7 +27,8 @@
 
 namespace seshat {
 
-// Fixed cost of one row lookup. Storing, sorting or finding one element costs the same. Costs are in work units: one unit is the time to read one byte, about a nanosecond.
+// Fixed cost of one row lookup. Storing, sorting or finding one element costs the same. Costs are
+// in work units: one unit is the time to read one byte, about a nanosecond.
 inline constexpr std::uint64_t kWorkPerLookup = 256;
 // Returns the cost of reading a row that the current log entry has not changed. Such a read may go
 // to RocksDB. A missing row costs more, because RocksDB searches all its tables.
@@ -186,8 +187,9 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
                                                 Lookup lookup) const override {
     return changed_row_sizes_.contains(row_hash(key)) ? 0 : unchanged_row_read_cost(lookup);
   }
-  // Returns the hash that identifies a row in `changed_row_sizes_`. Rows with the same hash count as one. The SipHash key is fixed, so all replicas see the same collisions. FNV-1a would be too weak: a client could
-  // make thousands of rows collide.
+  // Returns the hash that identifies a row in `changed_row_sizes_`. Rows with the same hash count
+  // as one. The SipHash key is fixed, so all replicas see the same collisions. FNV-1a would be too
+  // weak: a client could make thousands of rows collide.
   [[nodiscard]] static std::uint64_t row_hash(std::string_view key) { return sip_hash(key, {}); }
   // Marks the budget as exceeded if too much memory is used. Returns false once it is exceeded.
   bool check_memory_limit() {

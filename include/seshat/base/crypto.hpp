@@ -4,7 +4,8 @@
 //   sha1_hex("return 1")  ──>  "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"        names a script
 //   sha256_hex("secret")  ──>  "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b"
 //
-// Don't use SHA-1 for security, because attackers can construct collisions. Redis stores passwords as SHA-256.
+// Don't use SHA-1 for security, because attackers can construct collisions. Redis stores passwords
+// as SHA-256.
 //
 // Threads: any. Copy: with base/bytes.hpp.
 #ifndef SESHAT_BASE_CRYPTO_HPP
@@ -41,7 +42,8 @@ template <std::size_t kWords>
   return digest_to_hex(sha256(bytes));
 }
 
-// Returns whether `given` equals `wanted`. It compares every byte of `given`, even after a mismatch, so the time depends only on the length of `given`.
+// Returns whether `given` equals `wanted`. It compares every byte of `given`, even after a
+// mismatch, so the time depends only on the length of `given`.
 [[nodiscard]] inline bool constant_time_equals(std::string_view given, std::string_view wanted) {
   std::size_t difference = given.size() ^ wanted.size();
   const std::string_view against = wanted.empty() ? std::string_view("\0", 1) : wanted;

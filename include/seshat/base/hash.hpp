@@ -4,7 +4,10 @@
 // Both give the same result on every processor and with every compiler. They detect torn writes and
 // flipped bits, but not deliberate changes.
 //
-// For long input, fast_hash() first sums the 64-bit words, weighted by position as in Fletcher's checksum. It then mixes the sums with folded_multiply(), as in Wang Yi's wyhash. Do not store a fast_hash() value, because the function may change between releases. Some pairs of flipped bits leave the value unchanged.
+// For long input, fast_hash() first sums the 64-bit words, weighted by position as in Fletcher's
+// checksum. It then mixes the sums with folded_multiply(), as in Wang Yi's wyhash. Do not store a
+// fast_hash() value, because the function may change between releases. Some pairs of flipped bits
+// leave the value unchanged.
 //
 // Threads: any. Copy: with base/bytes.hpp.
 #ifndef SESHAT_BASE_HASH_HPP

@@ -4,9 +4,11 @@
 //   HashSet<std::string_view> seen;          HashMap<std::uint64_t, std::size_t> sizes;
 //
 // With a hash that everybody can compute, such as std::hash, a client can send 100,000 keys that
-// collide. Inserting them then takes minutes. The hashes here depend on a random secret that each process generates once. scripts/check-layers allows no other hash tables.
+// collide. Inserting them then takes minutes. The hashes here depend on a random secret that each
+// process generates once. scripts/check-layers allows no other hash tables.
 //
-// The iteration order of a table differs between nodes and between runs, so no result may depend on it.
+// The iteration order of a table differs between nodes and between runs, so no result may depend on
+// it.
 //
 // Threads: any. Copy: with base/bytes.hpp and base/random.hpp.
 #ifndef SESHAT_BASE_KEYED_HASH_HPP

@@ -129,8 +129,8 @@ class Logger {
   // per second, even if their fields differ. This affects every copy of this logger.
   void enable_rate_limit() const { shared_state_->is_rate_limited = true; }
   // Logs how many repeated lines were suppressed before the current second. Logging any line also
-  // triggers this report. Call this function periodically, so that the report appears even if nothing is
-  // logged.
+  // triggers this report. Call this function periodically, so that the report appears even if
+  // nothing is logged.
   void report_suppressed_lines() const;
 
   // Returns whether lines of `level` are logged. Check it before computing values only for the log.

@@ -229,7 +229,9 @@ inline void LogQueue::flush_on_crash() const {
 }
 
 // Handles a crash signal. Waits until the log thread has flushed the queue, and then restores the
-// previous signal handlers. Those handlers must see the signal too. A hardware fault recurs by itself when this function returns. A signal sent by a process does not, so it is raised again here.
+// previous signal handlers. Those handlers must see the signal too. A hardware fault recurs by
+// itself when this function returns. A signal sent by a process does not, so it is raised again
+// here.
 inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
   log_detail::CrashHandlerState& handling = log_detail::crash_handler_state();
   (void)wait_until_idle(*static_cast<const State*>(handling.queue.get()));

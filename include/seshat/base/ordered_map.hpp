@@ -74,8 +74,9 @@ class OrderedMap {
                              return visit(key, value);
                            });
   }
-  // Charges CPU work, such as searching within a row, to the request's budget. The amount is given as the number of bytes that could be read in the same time. Returns false if the budget (base/budget.hpp) is exceeded and the request must
-  // stop.
+  // Charges CPU work, such as searching within a row, to the request's budget. The amount is given
+  // as the number of bytes that could be read in the same time. Returns false if the budget
+  // (base/budget.hpp) is exceeded and the request must stop.
   [[nodiscard]] virtual bool count_work(std::uint64_t /*bytes*/) const { return true; }
 };
 

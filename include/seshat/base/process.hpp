@@ -264,8 +264,10 @@ class CpuContentionDetector {
  public:
   using Clock = std::chrono::steady_clock;
 
-  // The wait ratio is the share of its runnable time that the thread spends waiting for a core. Contention begins when the ratio rises above the high watermark, and ends when it falls below the low one. Some waiting is normal: even on a free core, a woken
-  // thread waits a few microseconds and then runs for tens of microseconds.
+  // The wait ratio is the share of its runnable time that the thread spends waiting for a core.
+  // Contention begins when the ratio rises above the high watermark, and ends when it falls below
+  // the low one. Some waiting is normal: even on a free core, a woken thread waits a few
+  // microseconds and then runs for tens of microseconds.
   static constexpr double kWaitRatioHighWatermark = 0.33;
   static constexpr double kWaitRatioLowWatermark = 0.25;
   // A thread that is runnable for less than this share of the time is too idle to show contention.
@@ -280,8 +282,8 @@ class CpuContentionDetector {
   CpuContentionDetector(const CpuContentionDetector&) = delete;
   CpuContentionDetector& operator=(const CpuContentionDetector&) = delete;
 
-  // Returns whether the thread often waits for a CPU core. Measures at most once per kSampleInterval, and
-  // otherwise returns the previous result.
+  // Returns whether the thread often waits for a CPU core. Measures at most once per
+  // kSampleInterval, and otherwise returns the previous result.
   [[nodiscard]] bool detect_contention(Clock::time_point now) {
     if (last_sample_ && now - last_sample_->taken_at < kSampleInterval) return has_cpu_contention_;
     const std::optional<SchedulerTimes> times = read_scheduler_times();

@@ -34,7 +34,8 @@ namespace seshat {
 inline constexpr std::uint64_t kSplitmix64Step = 0x9e3779b97f4a7c15;
 
 // Returns the next number of Sebastiano Vigna's generator splitmix64, and advances `state`, which
-// starts as the seed. The generator gives the same sequence on every machine. Do not use it for secrets.
+// starts as the seed. The generator gives the same sequence on every machine. Do not use it for
+// secrets.
 [[nodiscard]] constexpr std::uint64_t splitmix64(std::uint64_t& state) {
   state += kSplitmix64Step;
   std::uint64_t mixed = state;

@@ -5,8 +5,8 @@
 //   if (!config) return report(config.error());     // what happened, where, what to do
 //   use(*config);
 //
-// Use Result for failures of the outside world: disk, network, other nodes. A broken invariant ends the
-// process instead.
+// Use Result for failures of the outside world: disk, network, other nodes. A broken invariant ends
+// the process instead.
 //
 // Threads: none inside. Copy: this file alone; it needs only the standard library.
 #ifndef SESHAT_BASE_RESULT_HPP

@@ -14,8 +14,9 @@
 
 namespace seshat {
 
-// Installs a handler that exits on `signal` if this process is PID 1, as in a container. Without a handler, the kernel would not deliver the signal to PID 1. A node replaces the handler as soon as it can
-// shut down gracefully.
+// Installs a handler that exits on `signal` if this process is PID 1, as in a container. Without a
+// handler, the kernel would not deliver the signal to PID 1. A node replaces the handler as soon as
+// it can shut down gracefully.
 inline void exit_on_signal_if_pid_1(int signal) {
   struct sigaction action{};
   if (getpid() != 1 || sigaction(signal, nullptr, &action) != 0) return;

@@ -75,7 +75,9 @@ inline std::vector<std::string> sorted_oldest_first(std::vector<std::string> nam
   return names;
 }
 
-// Returns the backup file to restore. If `location` names a file, returns it unchanged. If `location` names a folder, returns the newest scheduled backup there, ignoring those that began after `until_us`.
+// Returns the backup file to restore. If `location` names a file, returns it unchanged. If
+// `location` names a folder, returns the newest scheduled backup there, ignoring those that began
+// after `until_us`.
 inline Result<std::string> choose_backup_to_restore(const std::string& location,
                                                     std::optional<std::uint64_t> until_us) {
   std::error_code ignored;
@@ -186,7 +188,8 @@ class BackupScheduler {
     return rotated ? kDone : report_failure(rotated.error().text);
   }
 
-  // Asks the node at `options_.address` for the cluster's nodes and id, and derives `cluster_suffix_` from the id. If the ACL user may not run INFO, the id is taken from the reply
+  // Asks the node at `options_.address` for the cluster's nodes and id, and derives
+  // `cluster_suffix_` from the id. If the ACL user may not run INFO, the id is taken from the reply
   // to SESHAT.BACKUP BEGIN.
   [[nodiscard]] detail::CommandOutcome discover_cluster() {
     std::unique_ptr<Client> client;

@@ -145,7 +145,8 @@ class Client {
  public:
   using Deadline = std::chrono::steady_clock::time_point;
 
-  // Enables TLS; call it before connect(). If `host` is not empty, the server's certificate must contain that name. Returns an error if the files cannot be used.
+  // Enables TLS; call it before connect(). If `host` is not empty, the server's certificate must
+  // contain that name. Returns an error if the files cannot be used.
   [[nodiscard]] Result<void> enable_tls(const tls::PemFiles& files, const std::string& host) {
     if (const auto fault =
             tls_context_.load(files, tls::Role::kClient, tls::PeerVerification::kYes)) {

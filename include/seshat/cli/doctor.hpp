@@ -265,7 +265,8 @@ class Doctor {
     if (!settings_error->empty()) add_findings({{Severity::kProblem, *settings_error}});
   }
 
-  // Checks the WAL archive for gaps and damage. Reading from a hung file system would hang this command too. So the archive is not read if the running node already reports a problem with it.
+  // Checks the WAL archive for gaps and damage. Reading from a hung file system would hang this
+  // command too. So the archive is not read if the running node already reports a problem with it.
   void check_wal_archive() {
     if (!config_.sql.enabled || config_.sql.archive_dir.empty()) return;
     completed_checks_.push_back("the archive in " + config_.sql.archive_dir);

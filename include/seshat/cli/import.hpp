@@ -5,9 +5,13 @@
 //                                                     └──> a new data directory
 //   --follow, --finish: cli/import/follow.hpp       --verify: cli/import/verify.hpp
 //
-// A first pass checks the type and size of every key. If a key has a type that Seshat does not support, nothing is written. No Redis command reports the size of a collection's longest element, so collections are read twice: once to measure them, and once to copy them.
+// A first pass checks the type and size of every key. If a key has a type that Seshat does not
+// support, nothing is written. No Redis command reports the size of a collection's longest element,
+// so collections are read twice: once to measure them, and once to copy them.
 //
-// An import into a running cluster saves a checkpoint file in the current directory, about every 10,000 keys. After an interruption, running the same command resumes from the checkpoint. A restart of the source invalidates the checkpoint.
+// An import into a running cluster saves a checkpoint file in the current directory, about every
+// 10,000 keys. After an interruption, running the same command resumes from the checkpoint. A
+// restart of the source invalidates the checkpoint.
 //
 // Memory:  about 16 MB of values at a time, or a single larger value.
 // Threads: every function blocks its caller.

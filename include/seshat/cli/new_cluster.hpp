@@ -3,7 +3,9 @@
 //
 //   Record ──> SET, RPUSH, ... ──> an in-process node ──> DIR/restoring/ ── finish() ──> DIR/
 //
-// The node bootstraps a new cluster, like any node that starts in an empty directory. The result is the same as if clients had written the keys, so a restore needs no special storage format. The size limits for client requests are raised to their maximum.
+// The node bootstraps a new cluster, like any node that starts in an empty directory. The result is
+// the same as if clients had written the keys, so a restore needs no special storage format. The
+// size limits for client requests are raised to their maximum.
 //
 // Guarantees: DIR is a valid data directory only after finish() has succeeded. After a failure, the
 //             destructor removes the partial data. After a crash, a node refuses to start in DIR,
@@ -296,7 +298,8 @@ inline Result<void> NewClusterWriter::poll_until_reply(const Words& words,
 // ---- Writing ------------------------------------------------------------------------------------
 
 // Adds a record to the current batch, and sends the batch when it is full. A large collection spans
-// several records, and batches may run concurrently. To keep the elements in order, a batch that continues a collection waits until all earlier batches are done.
+// several records, and batches may run concurrently. To keep the elements in order, a batch that
+// continues a collection waits until all earlier batches are done.
 inline Result<void> NewClusterWriter::add(const backup::Record& record) {
   const std::uint64_t shards = settings_.command_line.config.cluster.shards;
   if (const std::uint32_t count = shards > 1 ? kMaxDatabases : kStandardDatabaseCount;

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cli/reshard.hpp - `seshat reshard` and `seshat move`: start a move and show its progress.
 //
-// The cluster itself moves the keys (cluster/move_plans.hpp), so it is safe to interrupt these commands. They poll one node for progress, and switch to another member if that node fails.
+// The cluster itself moves the keys (cluster/move_plans.hpp), so it is safe to interrupt these
+// commands. They poll one node for progress, and switch to another member if that node fails.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_RESHARD_HPP

@@ -23,7 +23,8 @@ namespace seshat::cli {
 
 namespace detail {
 
-// Returns the end of the success message: a hint on how to start the new node. The hint is empty if the keys went into a running cluster.
+// Returns the end of the success message: a hint on how to start the new node. The hint is empty if
+// the keys went into a running cluster.
 inline std::string start_node_hint(const Options& options) {
   if (options.targets_running_cluster) return {};
   return "; start the node with your settings, or with: seshat --data-dir " + options.data_dir +

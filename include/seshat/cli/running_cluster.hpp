@@ -130,7 +130,8 @@ class RestoreBatch {
 
   [[nodiscard]] std::size_t size_bytes() const { return requests_.size(); }
   [[nodiscard]] std::size_t request_count() const { return request_count_; }
-  // Ends the batch by selecting database 0 again. Call it after the last add(), before encoded_requests().
+  // Ends the batch by selecting database 0 again. Call it after the last add(), before
+  // encoded_requests().
   void finish() { select_database(0); }
   [[nodiscard]] const std::string& encoded_requests() const { return requests_; }
   void clear() { *this = {}; }
@@ -292,8 +293,8 @@ class ClusterWriter final : public backup::RecordSink {
   // ---- The leader
 
   // Connects to the leader, which CLUSTER SLOTS lists first. If the cluster has several shards,
-  // also sends SESHAT.FORWARD, so that the connected node forwards requests for shards that it does not
-  // lead.
+  // also sends SESHAT.FORWARD, so that the connected node forwards requests for shards that it does
+  // not lead.
   [[nodiscard]] detail::CommandOutcome connect_to_leader() {
     if (nodes_.empty()) nodes_ = {options_.address};
     detail::CommandOutcome answer;

@@ -80,7 +80,8 @@ namespace seshat::cli {
 }
 
 // Runs `seshat sql`, and returns the exit code. An SQL user's new password comes from PGPASSWORD or
-// is generated. The password is never a command-line argument, because other users of the machine can see those.
+// is generated. The password is never a command-line argument, because other users of the machine
+// can see those.
 [[nodiscard]] inline int administer_sql(const Options& options, const Environment& environment,
                                         std::ostream& out, std::ostream& err) {
   std::vector<std::string> words = {"SESHAT.SQL"};

@@ -221,7 +221,8 @@ class ProgressLine {
     if (is_shown_) err_ << "\r\x1b[K" << std::flush;
   }
 
-  // Returns whether it is time to call redraw(): every kRedrawInterval on a terminal, otherwise never.
+  // Returns whether it is time to call redraw(): every kRedrawInterval on a terminal, otherwise
+  // never.
   [[nodiscard]] bool is_redraw_due() const {
     return is_terminal_ && Clock::now() - last_drawn_at_ >= kRedrawInterval;
   }

@@ -502,8 +502,9 @@ class PageBuilder {
 
 // ---- The terminal -------------------------------------------------------------------------------
 
-// Puts the terminal in raw mode for the lifetime of this object: key presses arrive at once, without echo. Ctrl-C
-// is read as a key and SIGTERM is blocked, so that the destructor can restore the terminal.
+// Puts the terminal in raw mode for the lifetime of this object: key presses arrive at once,
+// without echo. Ctrl-C is read as a key and SIGTERM is blocked, so that the destructor can restore
+// the terminal.
 class RawTerminal {
  public:
   RawTerminal() : is_stdin_terminal_(::tcgetattr(STDIN_FILENO, &saved_settings_) == 0) {

@@ -87,7 +87,9 @@ class AutoFounding {
   // The id of each node's data directory (its incarnation).
   using Incarnations = std::map<NodeId, std::uint64_t>;
 
-  // How long all initial members must report that they have no cluster before a new cluster is created. An existing cluster dials its missing nodes every second, so they hear from it within this time.
+  // How long all initial members must report that they have no cluster before a new cluster is
+  // created. An existing cluster dials its missing nodes every second, so they hear from it within
+  // this time.
   static constexpr std::uint64_t kFoundingDelayMs = 2'000;
 
   [[nodiscard]] NodeId first_founder() const { return settings_.initial_members.begin()->first; }
@@ -155,7 +157,8 @@ inline std::string AutoFounding::end_join_round(std::uint64_t now_ms) {
   for (const GroupId shard : placement.shards_on_node(node)) {
     const NodeId leader = placement.leader(shard);
     const GroupInfo& plan = *placement.shard_map_entry(shard);
-    // A leader needs an election timeout to notice that it has lost its majority. So having a leader is not enough: count the running replicas too.
+    // A leader needs an election timeout to notice that it has lost its majority. So having a
+    // leader is not enough: count the running replicas too.
     const bool has_majority =
         leader != NodeId{} && leader != node &&
         2 * std::ranges::count_if(plan.replicas, is_running) > std::ssize(plan.replicas);

@@ -243,7 +243,9 @@ class ClusterChanges {
 
   // Changes the group's Raft configuration to match the membership record or the shard map.
   void reconcile_configuration(GroupId group, Replica& replica);
-  // Returns whether this node, since becoming the leader of `group`, has heard from the system group's leader. Until then this node may be partitioned, and its membership record may be stale.
+  // Returns whether this node, since becoming the leader of `group`, has heard from the system
+  // group's leader. Until then this node may be partitioned, and its membership record may be
+  // stale.
   [[nodiscard]] bool has_heard_from_system_leader(GroupId group, const raft::Raft& raft) {
     const raft::Raft& system_raft = system_replica().raft();
     if (system_raft.is_leader()) return true;
@@ -296,14 +298,16 @@ class ClusterChanges {
   template <class IndexOf>
   [[nodiscard]] bool has_applied_up_to(NodeId node, IndexOf index_of) const;
   // Returns whether `node` is a member of every group and has applied the current configurations.
-  // Until then `node` must not become a voter. If its id was used before, an older log entry may name that id as the only voter, and the node would elect itself.
+  // Until then `node` must not become a voter. If its id was used before, an older log entry may
+  // name that id as the only voter, and the node would elect itself.
   [[nodiscard]] bool has_applied_configs(NodeId node) const {
     return has_applied_up_to(node, [node](GroupId, const raft::Raft& raft) -> std::optional<Index> {
       if (!raft.configuration().has(node)) return std::nullopt;
       return raft.configuration_index();
     });
   }
-  // Returns whether `node` has applied the current configurations and lags by at most kMaxLearnerLagMs.
+  // Returns whether `node` has applied the current configurations and lags by at most
+  // kMaxLearnerLagMs.
   [[nodiscard]] bool has_caught_up(NodeId node) const {
     return has_applied_configs(node) &&
            has_applied_up_to(node,
@@ -314,8 +318,8 @@ class ClusterChanges {
                                return history->second.front().index;
                              });
   }
-  // Returns whether `node` is a voter in all groups of `cluster_wide_replicas_`, with no membership change in
-  // progress.
+  // Returns whether `node` is a voter in all groups of `cluster_wide_replicas_`, with no membership
+  // change in progress.
   [[nodiscard]] bool is_voter_everywhere(NodeId node) const {
     return std::all_of(cluster_wide_replicas_.begin(), cluster_wide_replicas_.end(),
                        [&](const auto& group) {
@@ -335,7 +339,9 @@ class ClusterChanges {
            std::any_of(voters.begin(), voters.end(),
                        [&](NodeId voter) { return voter != node && is_voter_everywhere(voter); });
   }
-  // Returns whether the voters other than `node` could elect a leader, that is, whether a majority of them may vote. A founding member may vote only after it has applied the membership record (Membership::may_vote). Without a leader, it would never receive that record.
+  // Returns whether the voters other than `node` could elect a leader, that is, whether a majority
+  // of them may vote. A founding member may vote only after it has applied the membership record
+  // (Membership::may_vote). Without a leader, it would never receive that record.
   [[nodiscard]] bool can_elect_without(NodeId node) const {
     std::vector<NodeId> voters = membership_.desired_configuration().voters;
     if (std::erase(voters, node) == 0) return true;  // a learner has no vote
@@ -349,7 +355,8 @@ class ClusterChanges {
     const auto count = std::count_if(voters.begin(), voters.end(), may_vote);
     return static_cast<std::size_t>(count) >= raft::majority_of(voters.size());
   }
-  // Returns whether each Raft group in `cluster_wide_replicas_` has committed a configuration without `node`.
+  // Returns whether each Raft group in `cluster_wide_replicas_` has committed a configuration
+  // without `node`.
   [[nodiscard]] bool is_removed_everywhere(NodeId node) const {
     return std::all_of(
         cluster_wide_replicas_.begin(), cluster_wide_replicas_.end(), [&](const auto& group) {
@@ -394,7 +401,8 @@ class ClusterChanges {
   Membership& membership_;
   std::map<GroupId, Replica*> cluster_wide_replicas_;  // groups that are on every node
   std::map<GroupId, Replica*> shard_replicas_;         // shards placed on selected nodes
-  // The SQL group's replica, or null; it is added to `cluster_wide_replicas_` once the group has voters.
+  // The SQL group's replica, or null; it is added to `cluster_wide_replicas_` once the group has
+  // voters.
   Replica* sql_replica_ = nullptr;
   Placement* placement_;
   // What this node knew about the system group when this node became the leader of another group.
@@ -615,12 +623,13 @@ inline void ClusterChanges::set_preferred_leader(const AdminRequest& request,
   add_pending_request(node, progress, std::move(answer));
 }
 
-// Transfers the leadership of the groups in `cluster_wide_replicas_` to `request.node`. Asks each group's leader
-// once per term, and waits for groups without a leader. If `everywhere` is false, only the groups
-// that this node leads are transferred.
+// Transfers the leadership of the groups in `cluster_wide_replicas_` to `request.node`. Asks each
+// group's leader once per term, and waits for groups without a leader. If `everywhere` is false,
+// only the groups that this node leads are transferred.
 //
 // Two requests with different targets could move the leadership back and forth until they time out.
-// So a request stops trying in a group once the target has led that group, or after kMaxTransferAttempts attempts.
+// So a request stops trying in a group once the target has led that group, or after
+// kMaxTransferAttempts attempts.
 inline void ClusterChanges::transfer_leadership(const AdminRequest& request, bool everywhere,
                                                 ReplyCallback answer) {
   const NodeId to = request.node;

@@ -40,9 +40,9 @@
 
 namespace seshat {
 
-// Returns why a node will refuse its vote, in plain English, or nullopt if the vote will be granted. Checks
-// the rules of raft::Raft in the same order as the core does. Call it before `raft` handles
-// `message`, whose body is `request`.
+// Returns why a node will refuse its vote, in plain English, or nullopt if the vote will be
+// granted. Checks the rules of raft::Raft in the same order as the core does. Call it before `raft`
+// handles `message`, whose body is `request`.
 [[nodiscard]] inline std::optional<std::string> why_vote_is_refused(
     const raft::Raft& raft, std::uint64_t now_ms, const raft::Message& message,
     const raft::RequestVote& request) {
@@ -105,7 +105,8 @@ class EventWriter final : public RaftListener {
     groups_[group] = {};
     write_state(group, raft, EventKind::kStart);
   }
-  // Writes the full state of a group, for readers that join the stream at this point. The writer reports only groups that were passed to this function or to on_start().
+  // Writes the full state of a group, for readers that join the stream at this point. The writer
+  // reports only groups that were passed to this function or to on_start().
   void write_state(GroupId group, const raft::Raft& raft, EventKind kind = EventKind::kState) {
     groups_[group].id = group;
     write_full_state(kind, groups_[group], raft);
@@ -506,7 +507,8 @@ inline void EventWriter::write_full_state(EventKind kind, ReportedGroup& reporte
   report_election_timer(reported, raft);
 }
 
-// Copies the state of `raft` into `reported`. A "state" event does not include the lease and the election timeout. So these two are reset, which gives each an event of its own.
+// Copies the state of `raft` into `reported`. A "state" event does not include the lease and the
+// election timeout. So these two are reset, which gives each an event of its own.
 inline void EventWriter::copy_state(ReportedGroup& reported, const raft::Raft& raft) {
   reported.lease_until_ms = 0;
   reported.election_timeout_ms = 0;

@@ -166,7 +166,8 @@ class Forwarding {
     const auto answered = last_answered_write_index_.find(group);
     return answered == last_answered_write_index_.end() ? Index{} : answered->second;
   }
-  // Returns whether further writes should wait because too many requests are in flight. If the leader is lost, all of them fail in one event loop iteration, so the limit is kept low.
+  // Returns whether further writes should wait because too many requests are in flight. If the
+  // leader is lost, all of them fail in one event loop iteration, so the limit is kept low.
   [[nodiscard]] bool should_delay_writes(GroupId group) const {
     const auto load = in_flight_totals_.find(group);
     return load != in_flight_totals_.end() && (load->second.count >= kMaxPendingRequests / 16 ||
@@ -181,7 +182,8 @@ class Forwarding {
 
   // ---- events
   void receive(NodeId from, const ForwardedRequest& request);
-  // Serves the requests that have waited for room in the log. Call it before Replica::process_ready().
+  // Serves the requests that have waited for room in the log. Call it before
+  // Replica::process_ready().
   void serve_delayed_requests();
   void receive(NodeId from, ForwardedReply reply) {
     const auto found = sent_requests_.find(reply.id);
@@ -706,7 +708,8 @@ inline void Forwarding::serve_request(NodeId from, const ForwardedRequest& reque
   replica.read(after, incoming);
 }
 
-// Executes queued remote reads, a few at a time and only while their replies can be sent. A reply may be a million times as large as its request, so unsent replies could otherwise exhaust memory.
+// Executes queued remote reads, a few at a time and only while their replies can be sent. A reply
+// may be a million times as large as its request, so unsent replies could otherwise exhaust memory.
 inline void Forwarding::run_remote_reads() {
   constexpr std::size_t kMaxRunningReads = 4;  // concurrent reads per requesting node and group
   for (auto& [key, reads] : remote_reads_) {

@@ -73,8 +73,8 @@ struct ResolvedOrigin {
   std::string warning;  // which settings are ignored, and why; empty: none
 };
 
-// Returns a hash of the founding settings. Nodes compare their hashes until their cluster has an id. The
-// hash is FNV-1a over "id=addr," for each founder, then over `shards` if that exceeds 1.
+// Returns a hash of the founding settings. Nodes compare their hashes until their cluster has an
+// id. The hash is FNV-1a over "id=addr," for each founder, then over `shards` if that exceeds 1.
 [[nodiscard]] inline std::uint64_t founders_hash(const std::map<NodeId, std::string>& founders,
                                                  std::uint32_t shards) {
   std::uint64_t hash = kFnv1aOffsetBasis;

@@ -62,7 +62,9 @@ class Membership {
     set_initial_members(std::move(addresses));
   }
 
-  // Keeps this node's recorded address ("a.example.com") if its current address is only the short form ("a"). Peers may be unable to resolve the short form. Call it if the address was guessed from the host name.
+  // Keeps this node's recorded address ("a.example.com") if its current address is only the short
+  // form ("a"). Peers may be unable to resolve the short form. Call it if the address was guessed
+  // from the host name.
   void keep_qualified_addr() {
     const std::string recorded = peer_addr(self_.node_id);
     const std::optional<HostPort> before = split_address(recorded);
@@ -93,7 +95,8 @@ class Membership {
     self_.shards = initial_shard_count(map);
     set_initial_members(initial_members_);
   }
-  // Returns whether `peer` has joined so recently that this node does not list it yet. Such a peer knows the cluster id, and can only have learned that id from a member.
+  // Returns whether `peer` has joined so recently that this node does not list it yet. Such a peer
+  // knows the cluster id, and can only have learned that id from a member.
   [[nodiscard]] bool has_just_joined(const Hello& peer) const {
     return is_from_this_cluster(peer) && !was_removed(peer) &&
            !member_addrs().contains(peer.node_id);
@@ -113,8 +116,9 @@ class Membership {
   // Records that the peer `id` has accepted this node.
   void on_accepted_by_peer(NodeId id) { refusing_peers_.erase(id); }
   void forget_peer(NodeId id) { peer_hellos_.erase(id); }
-  // Forgets peers that have been silent for some seconds. Otherwise a misconfigured founder that has been stopped would still keep the others from founding the cluster. Call this once a second on a
-  // node without a log or a vote.
+  // Forgets peers that have been silent for some seconds. Otherwise a misconfigured founder that
+  // has been stopped would still keep the others from founding the cluster. Call this once a second
+  // on a node without a log or a vote.
   void forget_silent_peers(const std::function<bool(NodeId)>& is_connected);
   // Returns whether peer `id` was last accepted with the data directory id `incarnation`.
   [[nodiscard]] bool has_peer_incarnation(NodeId id, std::uint64_t incarnation) const {
@@ -292,7 +296,9 @@ class Membership {
   [[nodiscard]] bool is_from_replaced_cluster(const Hello& hello) const {
     return record_ && !hello.cluster_id.empty() && hello.cluster_id == record_->recovered_from;
   }
-  // Returns whether the peer has a newer membership record of this cluster. A leader has accepted such a peer, and this node may depend on the peer for the newer record. So the membership checks are skipped.
+  // Returns whether the peer has a newer membership record of this cluster. A leader has accepted
+  // such a peer, and this node may depend on the peer for the newer record. So the membership
+  // checks are skipped.
   [[nodiscard]] bool peer_has_newer_record(const Hello& hello) const {
     const std::uint64_t ours = record_ ? record_->membership_version : 0;
     return hello.membership_version > ours && !why_other_cluster(hello);
@@ -392,7 +398,8 @@ inline std::optional<std::string> Membership::why_other_cluster(const Hello& hel
            self_.cluster_id + ": check addresses and data directories";
   }
   if (hello.members_hash == self_.members_hash) return std::nullopt;
-  // The member lists can differ if this node is a founder that started late, after new members had joined. So accept the peer if an already accepted peer has the same cluster id.
+  // The member lists can differ if this node is a founder that started late, after new members had
+  // joined. So accept the peer if an already accepted peer has the same cluster id.
   const bool is_cluster_of_founders =
       !hello.cluster_id.empty() &&
       std::any_of(peer_hellos_.begin(), peer_hellos_.end(),

@@ -47,8 +47,8 @@ class MessageReorderBuffer {
   MessageReorderBuffer(const Clock& clock, Deliver deliver)
       : clock_(clock), deliver_(std::move(deliver)) {}
 
-  // Accepts message `id`, which must be delivered after message `predecessor`. Returns true if the caller
-  // must deliver the message now. Otherwise queues the message for deliver_ready_messages().
+  // Accepts message `id`, which must be delivered after message `predecessor`. Returns true if the
+  // caller must deliver the message now. Otherwise queues the message for deliver_ready_messages().
   [[nodiscard]] bool admit_or_queue(MessageId id, MessageId predecessor, bool is_sharded,
                                     std::string_view channel, std::string_view text) {
     Source& source = sources_[id.source];
@@ -70,8 +70,8 @@ class MessageReorderBuffer {
     may_have_ready_messages_ = queued_bytes_ != 0;
   }
 
-  // Returns whether deliver_ready_messages() may have messages to deliver now. Timeouts are not considered, so
-  // deliver_ready_messages() must also be called periodically.
+  // Returns whether deliver_ready_messages() may have messages to deliver now. Timeouts are not
+  // considered, so deliver_ready_messages() must also be called periodically.
   [[nodiscard]] bool may_have_ready_messages() const { return may_have_ready_messages_; }
   // Delivers the messages that need not wait any more.
   void deliver_ready_messages() {
@@ -109,7 +109,8 @@ class MessageReorderBuffer {
     std::uint64_t lost_message_number = 0;
   };
 
-  // Returns whether message `id` was handled or lost, so that no other message must wait for it. Also true for the number 0, which means "no predecessor".
+  // Returns whether message `id` was handled or lost, so that no other message must wait for it.
+  // Also true for the number 0, which means "no predecessor".
   [[nodiscard]] bool is_handled(MessageId id) const {
     if (id.number == 0) return true;
     const auto found = sources_.find(id.source);
@@ -134,8 +135,8 @@ class MessageReorderBuffer {
     }
     return queued_bytes_ != before_bytes;
   }
-  // Unblocks the oldest waiting message if it has timed out or the queues exceed kMaxQueuedBytes. Returns
-  // whether a message was unblocked.
+  // Unblocks the oldest waiting message if it has timed out or the queues exceed kMaxQueuedBytes.
+  // Returns whether a message was unblocked.
   bool unblock_oldest_message() {
     const WaitingMessage* oldest = nullptr;
     for (const auto& [node, source] : sources_) {

@@ -44,7 +44,8 @@ inline void set_shard_keys(ShardMap& map, GroupId id, const KeySet& keys, std::u
     map.shards.insert(map.shards.begin(), {id});
   const auto shard = std::ranges::find(map.shards, id, &GroupInfo::id);
   shard->changed_in = epoch;
-  // A recovery may assign keys to an abandoned shard, if no other shard has their data. The shard is then in use again.
+  // A recovery may assign keys to an abandoned shard, if no other shard has their data. The shard
+  // is then in use again.
   shard->is_abandoned = false;
 
   shard->slots = keys.slots;
@@ -303,7 +304,9 @@ inline void advance_plan(ShardMap& map, const LeaderView& view) {
     const bool is_reported = view.report.move == move.number;
     const State state = is_reported ? view.report.state : State::kCopying;
     const bool is_wanted = !map.plan->is_cancelled && !detail::is_shard_abandoned(map, move.to);
-    // If the sender's disk stalls, the sender stops leading and may never learn of this move. So being reachable is not enough: the sender must have reported on this move, or still lead the source shard.
+    // If the sender's disk stalls, the sender stops leading and may never learn of this move. So
+    // being reachable is not enough: the sender must have reported on this move, or still lead the
+    // source shard.
     const bool has_sender =
         view.can_reach(move.sender) && (is_reported || view.leader_of(move.from) == move.sender);
     if (state != State::kCopying || !is_wanted || !has_sender)

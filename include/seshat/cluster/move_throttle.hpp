@@ -92,17 +92,19 @@ class MoveThrottle {
   }
 
   // Returns the clients' speed while keys are copied, as a fraction of their speed during pauses.
-  // The measured latency misses the clients of other nodes, and the time that requests wait in a socket. So request rates are compared too.
+  // The measured latency misses the clients of other nodes, and the time that requests wait in a
+  // socket. So request rates are compared too.
   [[nodiscard]] double relative_client_speed() const {
-    // The periods are too short to measure request rates below this value. Adding it to both rates damps that noise.
+    // The periods are too short to measure request rates below this value. Adding it to both rates
+    // damps that noise.
     constexpr double kNoiseRequestsPerSec = 50;
     return std::min(traffic_while_paused_.round_trip_us() / traffic_while_copying_.round_trip_us(),
                     (traffic_while_copying_.requests_per_second() + kNoiseRequestsPerSec) /
                         (traffic_while_paused_.requests_per_second() + kNoiseRequestsPerSec));
   }
 
-  // Returns how long to pause so that clients keep kTargetClientSpeed of their speed. The pause is never
-  // 0, because the clients' undisturbed speed is measured during it.
+  // Returns how long to pause so that clients keep kTargetClientSpeed of their speed. The pause is
+  // never 0, because the clients' undisturbed speed is measured during it.
   [[nodiscard]] std::uint64_t next_pause_ms(double worked_ms) const {
     const double needed_ms =
         worked_ms * (kTargetClientSpeed - relative_client_speed()) / (1 - kTargetClientSpeed);

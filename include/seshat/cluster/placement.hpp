@@ -116,7 +116,9 @@ class Placement {
   // Starts the next membership change that the shard needs to match the shard map. Call it only
   // while this node's shard map is up to date.
   void reconcile_members(Replica& replica);
-  // Transfers leadership to the group's preferred leader; see PreferredLeaders. The leaders of all groups must reach each other. So if this node is cut off from some peers, it picks a fully connected voter instead, if there is one.
+  // Transfers leadership to the group's preferred leader; see PreferredLeaders. The leaders of all
+  // groups must reach each other. So if this node is cut off from some peers, it picks a fully
+  // connected voter instead, if there is one.
   void apply_leader_preference(Replica& replica, bool is_unused) {
     if (!shard_map_) return;
     const GroupInfo* info = is_placed(replica.group()) ? shard_map_entry(replica.group()) : nullptr;
@@ -169,8 +171,8 @@ class Placement {
   // these changes.
   [[nodiscard]] bool take_status_changed();
   // Recomputes this node's view of each shard. Returns the shards whose replica_generation() or
-  // remote_leader() has changed. Call it on every tick, after passing a peer's status to on_peer_status(),
-  // and when a connection ends.
+  // remote_leader() has changed. Call it on every tick, after passing a peer's status to
+  // on_peer_status(), and when a connection ends.
   [[nodiscard]] std::vector<GroupId> refresh_shard_states();
 
   // ---- what this node knows, for any group
@@ -222,8 +224,8 @@ class Placement {
   static constexpr std::uint64_t kReconcileIntervalMs = 100;
   // The delay before a leadership transfer is retried. Each failed transfer delays writes.
   static constexpr std::uint64_t kTransferRetryIntervalMs = 3'000;
-  // How long a link must be down before is_partly_partitioned() reports a partial partition. All nodes
-  // notice a crash within this time, so a crash is not mistaken for a partition.
+  // How long a link must be down before is_partly_partitioned() reports a partial partition. All
+  // nodes notice a crash within this time, so a crash is not mistaken for a partition.
   static constexpr std::uint64_t kPartitionDelayMs = 3'000;
   // The value used instead of kPartitionDelayMs in a cluster with one shard. It is longer because a
   // partial partition makes no key of such a cluster unavailable.
@@ -378,8 +380,8 @@ inline ShardMap Placement::desired_shard_map(const Overrides& overrides) const {
   return map;
 }
 
-// Marks shards without keys as abandoned once they have had no leader for kAbandonShardAfterMs. Group
-// ids are scarce, so a shard is abandoned only if it blocks a key move or a node's removal.
+// Marks shards without keys as abandoned once they have had no leader for kAbandonShardAfterMs.
+// Group ids are scarce, so a shard is abandoned only if it blocks a key move or a node's removal.
 inline void Placement::abandon_leaderless_spare_shards(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
     if (!is_placed(info.id) || !is_leaderless_spare(shard_state(info.id))) continue;
@@ -423,8 +425,8 @@ inline void Placement::update_placement(ShardMap& map, const Overrides& override
   choose_recovery_nodes(map, hosts);
 }
 
-// Chooses the replicas and the preferred leader of each placed shard. Rebalancing ignores shards without keys, moves one replica at a time, and
-// needs a stable cluster.
+// Chooses the replicas and the preferred leader of each placed shard. Rebalancing ignores shards
+// without keys, moves one replica at a time, and needs a stable cluster.
 inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) const {
   const std::set<GroupId> owners = key_owning_groups(map);
   ShardMap used{{}, map.replication_factor};
@@ -570,8 +572,8 @@ inline bool Placement::recover_shard(GroupId id) {
 
 // ---- The leader of a shard ----------------------------------------------------------------------
 
-// Adds the shard's new nodes as learners, and changes the voters once the learners have caught up. A
-// leader that is to be removed transfers leadership first, so that it loses no writes in flight.
+// Adds the shard's new nodes as learners, and changes the voters once the learners have caught up.
+// A leader that is to be removed transfers leadership first, so that it loses no writes in flight.
 inline void Placement::reconcile_members(Replica& replica) {
   ShardState& shard = *shards_by_id_.at(replica.group().value);
   const raft::Raft& raft = replica.raft();
@@ -601,7 +603,8 @@ inline void Placement::reconcile_members(Replica& replica) {
 }
 
 // Chooses a leader by node.leader_priority. If several nodes tie for the highest priority, the
-// shards are distributed among them. The groups that are on every node all choose the first of the tied nodes.
+// shards are distributed among them. The groups that are on every node all choose the first of the
+// tied nodes.
 inline NodeId Placement::leader_by_priority(const Replica& replica, NodeId preferred) const {
   std::vector<NodeId> nodes =
       replica.is_placed() ? shard_map_entry(replica.group())->replicas : cluster_voters();
@@ -754,7 +757,8 @@ inline std::vector<GroupId> Placement::refresh_shard_states() {
     const bool is_member = raft.is_leader() || raft.configuration().has(self_id());
     const bool has_replica = is_member && !shard.is_removed && !raft.is_empty();
     Leadership remote_leadership = has_replica ? Leadership{} : reported_leadership(shard);
-    // Peer connections may still be opening, and clients do not retry after a NOQUORUM error. So report a lost quorum only after an election timeout, as a replica does.
+    // Peer connections may still be opening, and clients do not retry after a NOQUORUM error. So
+    // report a lost quorum only after an election timeout, as a replica does.
     if (!remote_leadership.lacks_quorum) shard.had_quorum_at_ms = now_ms;
     remote_leadership.lacks_quorum =
         now_ms - shard.had_quorum_at_ms > raft.config().election_timeout_max_ms;

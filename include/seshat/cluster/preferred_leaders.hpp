@@ -144,10 +144,10 @@ class PreferredLeaders {
 
   explicit PreferredLeaders(StatusOf status_of) : status_of_(std::move(status_of)) {}
 
-  // Transfers leadership to `preferred_node` once that node is ready. Call it every tick for each shard.
-  // `is_unused` means that no client has written to the shard, so a transfer disturbs nobody.
-  // `preferred_in` is the shard map epoch in which an operator last chose the leader. `is_urgent`
-  // skips the waiting period, as an operator's request does.
+  // Transfers leadership to `preferred_node` once that node is ready. Call it every tick for each
+  // shard. `is_unused` means that no client has written to the shard, so a transfer disturbs
+  // nobody. `preferred_in` is the shard map epoch in which an operator last chose the leader.
+  // `is_urgent` skips the waiting period, as an operator's request does.
   void tick(Replica& replica, NodeId preferred_node, bool is_unused, std::uint64_t now_ms,
             std::uint64_t preferred_in = 0, bool is_urgent = false) {
     const raft::Raft& raft = replica.raft();
@@ -178,7 +178,8 @@ class PreferredLeaders {
     transfer = {preferred_node, preferred_in, now_ms, now_ms + kMinHealthyMs};
   }
   // Makes a newly preferred node wait kMinHealthyMs before it gets the leadership. Call it before
-  // tick() if `preferred_node` was chosen by its priority, because the node may have just restarted.
+  // tick() if `preferred_node` was chosen by its priority, because the node may have just
+  // restarted.
   void restart_stability_timer(GroupId group, NodeId preferred_node, std::uint64_t now_ms) {
     const auto found = transfers_.find(group);
     if (found != transfers_.end() && found->second.preferred_node != preferred_node)

@@ -68,10 +68,13 @@ class PubSubRelay {
   // How long a node keeps receiving messages after its last subscriber has left. The next
   // subscriber often comes soon.
   static constexpr std::uint64_t kKeepReceivingMs = 10'000;
-  // The message rate above which a node without subscribers asks its peers to stop sending. Below this rate, pausing is not worth its risk. Programs often send SUBSCRIBE to one node and at once publish on another. If the publishing node were paused, the subscriber would miss that message.
+  // The message rate above which a node without subscribers asks its peers to stop sending. Below
+  // this rate, pausing is not worth its risk. Programs often send SUBSCRIBE to one node and at once
+  // publish on another. If the publishing node were paused, the subscriber would miss that message.
   static constexpr std::uint64_t kMaxUnwantedMessagesPerSec = 1'000;
   static constexpr std::uint64_t kQueryTimeoutMs = 1'000;
-  // The maximum number of messages that wait for deliver_received_messages(). A longer queue is delivered at once.
+  // The maximum number of messages that wait for deliver_received_messages(). A longer queue is
+  // delivered at once.
   static constexpr std::size_t kMaxQueuedMessages = 4096;
 
   using Answers = std::vector<std::string>;
@@ -116,7 +119,8 @@ class PubSubRelay {
                GroupId shard = {});
 
   // Returns the id of the last Pub/Sub message that this node has published, or an empty id if
-  // there is no recent one. The messages of a newly proposed script must be delivered after that message.
+  // there is no recent one. The messages of a newly proposed script must be delivered after that
+  // message.
   [[nodiscard]] MessageId last_sent_message_id() const { return id_if_recent(last_sent_message_); }
   // Records that the script in log entry `entry` has published messages, which later messages must
   // not overtake. Call it when a client of this node gets the script's reply.
@@ -131,7 +135,8 @@ class PubSubRelay {
   void query_peers(const std::string& request, std::function<void(const Answers&)> done);
 
   // Asks paused nodes to resume, and returns whether all connected nodes send their messages here.
-  // Call it before a client subscribes. If it returns false, retry when poll_resume_completed() is true.
+  // Call it before a client subscribes. If it returns false, retry when poll_resume_completed() is
+  // true.
   [[nodiscard]] bool try_resume_all_peers();
   // Returns true if a failed call of try_resume_all_peers() would now succeed. Returns true only
   // once for each wait.
@@ -143,9 +148,9 @@ class PubSubRelay {
     return !is_awaiting_resume_;
   }
 
-  // Delivers the messages of other nodes to the subscribers. The caller must execute pending client requests first.
-  // Otherwise a client that sends SUBSCRIBE here and then publishes on another node could miss its
-  // own message.
+  // Delivers the messages of other nodes to the subscribers. The caller must execute pending client
+  // requests first. Otherwise a client that sends SUBSCRIBE here and then publishes on another node
+  // could miss its own message.
   void deliver_received_messages() {
     for (auto& [from, message] : std::exchange(received_messages_, {}))
       handle_message(from, message);
@@ -378,8 +383,8 @@ inline void PubSubRelay::tick() {
   }
 }
 
-// Resets the state for a disconnected peer. The peer stays in `paused_peers_`, because it may not have
-// noticed the disconnection and may still withhold its messages.
+// Resets the state for a disconnected peer. The peer stays in `paused_peers_`, because it may not
+// have noticed the disconnection and may still withhold its messages.
 inline void PubSubRelay::on_peer_down(NodeId peer) {
   deliver_received_messages();  // the peer's last messages still need its state
   message_order_.flush_and_forget_node(peer);

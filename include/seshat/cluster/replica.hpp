@@ -108,7 +108,8 @@ class Replica {
     raft_.transfer_leadership(dependencies_.clock.now_ms(), to, true);
   }
   // Callbacks with which the Replica's owner prepares for a leadership transfer.
-  // request_leadership_transfer() calls `request`, and the owner calls transfer_leadership() when it is ready.
+  // request_leadership_transfer() calls `request`, and the owner calls transfer_leadership() when
+  // it is ready.
   struct TransferPlanner {
     // Requests a transfer to the given node. With node id 0, the owner chooses the new leader.
     std::function<void(NodeId)> request;
@@ -190,8 +191,8 @@ class Replica {
   // Passes Raft's pending output to the disk, the network and the state machine. With
   // `hold_proposals`, new proposals are held back, so that more of them share one disk write.
   void process_ready(bool hold_proposals = false);
-  // Refuses all waiting and future requests. Call it when the disk has failed. process_ready() must not be
-  // called afterwards.
+  // Refuses all waiting and future requests. Call it when the disk has failed. process_ready() must
+  // not be called afterwards.
   void on_disk_failed() {
     has_disk_failed_ = true;
     fail_all_waiting();
@@ -339,9 +340,9 @@ class Replica {
     for (const auto& [id, read] : std::exchange(reads_, {})) read.waiter->on_failed(read_refusal);
   }
   void check_leadership_change();
-  // Returns whether this node has lost leadership since the last process_ready(). This includes a node that
-  // was elected, accepted a proposal and was deposed between two calls: another leader's entry may
-  // have replaced that proposal.
+  // Returns whether this node has lost leadership since the last process_ready(). This includes a
+  // node that was elected, accepted a proposal and was deposed between two calls: another leader's
+  // entry may have replaced that proposal.
   [[nodiscard]] bool has_lost_leadership() const {
     const bool leading = raft_.is_leader();
     if (was_leader_ && (!leading || raft_.current_term() != last_seen_term_)) return true;
@@ -425,8 +426,8 @@ inline void Replica::read_when_applied(Index index, Waiter& waiter) {
   await_applied(id, index);
 }
 
-// Begins to install `snapshot`. Calls process_ready() first, so that earlier writes reach the disk before
-// the snapshot replaces the log.
+// Begins to install `snapshot`. Calls process_ready() first, so that earlier writes reach the disk
+// before the snapshot replaces the log.
 inline bool Replica::begin_snapshot_install(const raft::Snapshot& snapshot) {
   if (has_disk_failed_) return false;
   process_ready();
@@ -467,8 +468,8 @@ inline void Replica::process_ready(bool hold_proposals) {
     for (const NodeId peer : ready.snapshots) dependencies_.snapshots.send_snapshot(group_, peer);
     for (const raft::ReadResult& result : ready.reads) confirm_read(result);
   }
-  // Delay new proposals until the next process_ready(), so that they form one batch. Otherwise Raft would
-  // send a small batch whenever it responds to a peer.
+  // Delay new proposals until the next process_ready(), so that they form one batch. Otherwise Raft
+  // would send a small batch whenever it responds to a peer.
   raft_.hold_proposals(true);
   check_leadership_change();
   serve_applied_reads();

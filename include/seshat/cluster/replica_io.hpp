@@ -59,8 +59,8 @@ struct Outcome {
     kNone = 3,      // a transaction was not executed, because a watched key has changed
     kTooLarge = 4,  // a transaction was not executed, because it would exceed a Limit
     // The operation was not executed, because a key is locked or has moved to another shard
-    // (kv/shards/access_state.hpp). `reply` holds the encoded operation, so that the proposer can retry
-    // it.
+    // (kv/shards/access_state.hpp). `reply` holds the encoded operation, so that the proposer can
+    // retry it.
     kRetry = 5,
   };
   // The resource limit that an operation has exceeded. These numbers must never change.
@@ -84,7 +84,8 @@ struct Outcome {
   // The timestamp up to which a shard treats multi-shard transactions as aborted. The coordinator
   // must retry its commit with a later timestamp. The outcome's `kind` is kRetry.
   enum class AbortedUntilStamp : std::uint64_t {};
-  // After a key move, a shard may still store rows for keys that it does not own. This says whether those rows are deleted, being deleted, or kept. The outcome's `kind` is kReply.
+  // After a key move, a shard may still store rows for keys that it does not own. This says whether
+  // those rows are deleted, being deleted, or kept. The outcome's `kind` is kReply.
   enum class UnownedRowsState : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
   // Extra information about an outcome. It holds the entry's own log index (Index) if the operation
   // must be retried, or if a script has published a Pub/Sub message.
@@ -118,8 +119,8 @@ struct Outcome {
          static_cast<std::int64_t>(outcome.detail_as<Outcome::UnownedRowsState>());
 }
 
-// Decodes a result of encode_integer_or_detail() into `outcome`, whose `kind` and `reply` must already be
-// set. `type` is the type of the operation that produced the outcome.
+// Decodes a result of encode_integer_or_detail() into `outcome`, whose `kind` and `reply` must
+// already be set. `type` is the type of the operation that produced the outcome.
 inline void decode_integer_or_detail(Outcome& outcome, std::int64_t number, OperationType type) {
   using Kind = Outcome::Kind;
   if (number == 0 || outcome.kind <= Kind::kInteger) {
@@ -184,8 +185,9 @@ enum class Refusal : std::uint8_t {
   return refusal == Refusal::kUnknown || refusal == Refusal::kTimeout;
 }
 
-// Receives the result of one request. Exactly one of on_done(), on_readable() and on_failed() is called,
-// once, perhaps before propose() or read() returns. The Waiter must live until that call. The callback may start new proposals and reads.
+// Receives the result of one request. Exactly one of on_done(), on_readable() and on_failed() is
+// called, once, perhaps before propose() or read() returns. The Waiter must live until that call.
+// The callback may start new proposals and reads.
 class Waiter {
  public:
   // Called when the proposal has been committed and applied.

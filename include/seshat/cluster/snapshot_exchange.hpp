@@ -157,7 +157,9 @@ class SnapshotExchange final : public SnapshotSender {
     std::uint64_t idle_since_ms = 0;  // when the connection broke; 0: the transfer is active
     std::function<void(SnapshotReply)> done;
 
-    // Returns whether the transfer is interrupted, so that no connection uses `writer`. The loss of an old connection may be reported after a new connection has taken over `writer`, so the reference count is checked too.
+    // Returns whether the transfer is interrupted, so that no connection uses `writer`. The loss of
+    // an old connection may be reported after a new connection has taken over `writer`, so the
+    // reference count is checked too.
     [[nodiscard]] bool is_idle() const { return idle_since_ms != 0 && writer.use_count() <= 1; }
   };
 
@@ -235,7 +237,8 @@ class SnapshotExchange final : public SnapshotSender {
     }
   }
   // Updates `hold`, and returns whether extra log entries must still be kept for a peer that was
-  // sent a snapshot. AppendEntries needs the term of the peer's last entry. So the extra entries are kept while compacting to max_log_size_bytes would delete that entry.
+  // sent a snapshot. AppendEntries needs the term of the peer's last entry. So the extra entries
+  // are kept while compacting to max_log_size_bytes would delete that entry.
   [[nodiscard]] bool renew_log_retention(GroupAndPeer route, LogRetention& hold) const {
     const raft::Raft& raft = find_replica(route.first)->raft();
     const auto peer = peer_status(route);
@@ -444,8 +447,9 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
 
 // ---- Sending ------------------------------------------------------------------------------------
 
-// Sends the newest snapshot to `peer`. Replication continues after the snapshot's last entry, so a new snapshot is built first if the log no longer has that entry. No snapshot is built for an unreachable
-// member, because it would take disk space until the member returns.
+// Sends the newest snapshot to `peer`. Replication continues after the snapshot's last entry, so a
+// new snapshot is built first if the log no longer has that entry. No snapshot is built for an
+// unreachable member, because it would take disk space until the member returns.
 inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   if (dependencies_.peers == nullptr) return;
   const GroupAndPeer route{group, peer};

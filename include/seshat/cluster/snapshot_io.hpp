@@ -110,8 +110,10 @@ class SnapshotTransfer {
 class SnapshotTransport {
  public:
   virtual ~SnapshotTransport() = default;
-  // Sends the snapshot that `reader` reads to the node at `addr`. Reconnects if necessary. Once the node has installed the snapshot, `done` receives the snapshot's index. The transfer fails if the node refuses it, if it stalls, or if cancel() is called. `done` is called once, on any thread, perhaps before this
-  // returns.
+  // Sends the snapshot that `reader` reads to the node at `addr`. Reconnects if necessary. Once the
+  // node has installed the snapshot, `done` receives the snapshot's index. The transfer fails if
+  // the node refuses it, if it stalls, or if cancel() is called. `done` is called once, on any
+  // thread, perhaps before this returns.
   virtual std::shared_ptr<SnapshotTransfer> send_snapshot(
       const std::string& addr, const SnapshotOffer& offer, std::shared_ptr<SnapshotReader> reader,
       SnapshotTransferOptions options, std::function<void(Result<Index>)> done) = 0;

@@ -38,7 +38,8 @@ struct SurvivingNode {
 
   NodeIdentity identity;
   std::map<GroupId, Group> groups;  // all groups on the node's disk
-  // The metadata of this node's PostgreSQL files (an encoded sql::LocalCopyMetadata); empty if it has no files.
+  // The metadata of this node's PostgreSQL files (an encoded sql::LocalCopyMetadata); empty if it
+  // has no files.
   std::string sql_metadata = {};
 };
 
@@ -84,10 +85,11 @@ struct RecoveryPlan {
   NodeIdentity identity;
   // The groups that restart as if from a snapshot, each with its new state.
   std::map<GroupId, RecoveredGroup> recovered_groups;
-  // For each group that is not in `recovered_groups`, a log entry to append. This entry commits all earlier
-  // entries of the group.
+  // For each group that is not in `recovered_groups`, a log entry to append. This entry commits all
+  // earlier entries of the group.
   std::map<GroupId, raft::Entry> entries_to_append;
-  // The new metadata of the PostgreSQL files (an encoded sql::LocalCopyMetadata); empty if it does not change.
+  // The new metadata of the PostgreSQL files (an encoded sql::LocalCopyMetadata); empty if it does
+  // not change.
   std::string sql_metadata;
   RecoveryLosses losses;
   std::vector<GroupId> lagging_shards;  // shards that missed the end of a key move between shards

@@ -94,8 +94,8 @@ struct Topology {
 };
 
 // Returns the topology to show to Redis Cluster clients. They assume that a node is either a
-// master, or a replica of all slots of one master. With any other layout, they miss keys, or count them several
-// times.
+// master, or a replica of all slots of one master. With any other layout, they miss keys, or count
+// them several times.
 //
 //   any node can serve all slots   one master; all other nodes are its replicas
 //   shards are placed              every node is the master of the shards it leads; no replicas

@@ -64,8 +64,8 @@ struct TreeHeader {
 };
 
 // Values for the first byte of a stored collection. kPackedTag is followed by all elements, and
-// kTreeTag by a TreeHeader. kMetadataTag is followed by metadata (TreeHeader::metadata), and then by
-// one of the other two forms.
+// kTreeTag by a TreeHeader. kMetadataTag is followed by metadata (TreeHeader::metadata), and then
+// by one of the other two forms.
 inline constexpr char kPackedTag = '\x00';
 inline constexpr char kTreeTag = '\x01';
 inline constexpr char kMetadataTag = '\x02';
@@ -142,7 +142,8 @@ class Collection {
   // Returns the encoded collection, to be stored as the value of its Redis key. Callers do not
   // store an empty collection, unless it is a stream.
   [[nodiscard]] std::string encoded();
-  // Returns the metadata that is stored before the elements or the header. Only streams, and hashes with expiring fields, have metadata.
+  // Returns the metadata that is stored before the elements or the header. Only streams, and hashes
+  // with expiring fields, have metadata.
   [[nodiscard]] std::string_view metadata() const { return header_.metadata; }
   void set_metadata(std::string head) { header_.metadata = std::move(head); }
 

@@ -157,7 +157,8 @@ class Hash {
     fields_.put_all(fields);
     return size() - before;
   }
-  // Erases fields and returns how many were erased. Callers store the hash only if the result is above 0. So expired fields, which do not count, are left in place.
+  // Erases fields and returns how many were erased. Callers store the hash only if the result is
+  // above 0. So expired fields, which do not count, are left in place.
   std::uint64_t erase_all(std::span<const std::string_view> fields) {
     if (!expiry_times_) return fields_.erase_all(fields);
     std::vector<std::string_view> live_fields(fields.begin(), fields.end());
@@ -184,7 +185,8 @@ class Hash {
     expiry_times_->put(field, static_cast<double>(std::min(*at_ms, kMaxFieldExpiryMs)),
                        expiry_times_->score(field));
   }
-  // Sets the expiry times of distinct fields that have none yet, much faster than set_field_expiry().
+  // Sets the expiry times of distinct fields that have none yet, much faster than
+  // set_field_expiry().
   void add_field_expiries(std::span<const SortedSet::ScoredMember> times) {
     if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
     expiry_times_->add_all(times);
@@ -260,8 +262,10 @@ class Hash {
     std::ranges::sort(live_ranks_);
     return true;
   }
-  // Uses bisection to find the fields that never expire, and adds their ranks to live_ranks_. fields_ and the member tree of expiry_times_ have the same order. [from, to) is a range of fields_, and [members_from, members_to) is the matching range of the member tree. If the first range is longer, one of its
-  // fields has no expiry time.
+  // Uses bisection to find the fields that never expire, and adds their ranks to live_ranks_.
+  // fields_ and the member tree of expiry_times_ have the same order. [from, to) is a range of
+  // fields_, and [members_from, members_to) is the matching range of the member tree. If the first
+  // range is longer, one of its fields has no expiry time.
   void collect_persistent_ranks(std::uint64_t from, std::uint64_t to, std::uint64_t members_from,
                                 std::uint64_t members_to) {
     if (to - from <= members_to - members_from || failed()) return;

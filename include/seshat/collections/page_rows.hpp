@@ -161,8 +161,8 @@ class PageRows {
 // The rows of deleted collection pages that one call of find_garbage_rows() has found.
 struct GarbageRows {
   std::vector<std::string> rows;  // keys of the rows to remove
-  // Whether `rows` has all remaining rows, ending with the garbage marker. If false, call find_garbage_rows()
-  // again.
+  // Whether `rows` has all remaining rows, ending with the garbage marker. If false, call
+  // find_garbage_rows() again.
   bool is_complete = false;
 };
 

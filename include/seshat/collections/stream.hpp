@@ -128,8 +128,8 @@ class Stream {
     return rank - std::min(rank, group_element_count());
   }
   [[nodiscard]] bool contains(const StreamId& id) { return elements_.find(entry_key(id)).found; }
-  // Returns an entry's encoded fields (see StreamEntryFields), or nullopt if there is no such entry. The next
-  // operation on this stream invalidates the returned view.
+  // Returns an entry's encoded fields (see StreamEntryFields), or nullopt if there is no such
+  // entry. The next operation on this stream invalidates the returned view.
   [[nodiscard]] std::optional<std::string_view> fields_of(const StreamId& id) {
     if (!contains(id)) return std::nullopt;
     return elements_.value();

@@ -128,7 +128,8 @@ class Tree {
   void write_page(PathNode& node);
   // Compares the entry's key with `key`, like strcmp().
   [[nodiscard]] int compare_key(const Entry& entry, std::string_view key);
-  // Finds `key` from the root, and sets path_, path_rank_ and is_found_. Returns false if a read fails.
+  // Finds `key` from the root, and sets path_, path_rank_ and is_found_. Returns false if a read
+  // fails.
   bool descend_to_key(std::string_view key);
   void find_in_leaf(std::string_view key);
   // Searches like descend_to_key(), but reuses the leaf of a preceding find() if possible.
@@ -310,7 +311,8 @@ inline bool Tree::descend_to_key(std::string_view key) {
   return path_.empty() || rows_.fail();
 }
 
-// Searches the current leaf for `key`, sets is_found_, and adds the position in the leaf to path_rank_.
+// Searches the current leaf for `key`, sets is_found_, and adds the position in the leaf to
+// path_rank_.
 inline void Tree::find_in_leaf(std::string_view key) {
   PathNode& leaf = path_.back();
   const std::vector<Entry>& entries = leaf.page.entries;
@@ -645,7 +647,9 @@ inline void Tree::remove_empty_page(std::size_t level) {
                             static_cast<std::ptrdiff_t>(parent.entry_index));
 }
 
-// Returns the position at which to split a page. That is normally the middle. If an entry was added at either end of the tree, the split is made at that end instead. So a list that grows by pushes has full pages, not half-empty ones.
+// Returns the position at which to split a page. That is normally the middle. If an entry was added
+// at either end of the tree, the split is made at that end instead. So a list that grows by pushes
+// has full pages, not half-empty ones.
 inline std::size_t Tree::split_point(std::size_t level, std::size_t changed) const {
   const Page& page = path_[level].page;
   const std::size_t size = page.entries.size();

@@ -22,8 +22,8 @@ struct HostPort {
 };
 
 // Splits "host:port". IPv6 addresses need brackets: "[::1]:6379" gives {"::1", 6379}. Returns
-// nullopt if the host is not a valid name or address, or if the port is not between 1 and 65535. Does
-// not resolve names.
+// nullopt if the host is not a valid name or address, or if the port is not between 1 and 65535.
+// Does not resolve names.
 [[nodiscard]] std::optional<HostPort> split_address(std::string_view address);
 
 // Returns "host:port", with brackets around an IPv6 address.

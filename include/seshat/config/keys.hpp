@@ -384,7 +384,8 @@ constexpr SettingType setting_type_of() {
   return std::integral<Field> ? SettingType::kInteger : SettingType::kText;
 }
 
-// Defines a setting that is stored in the field `kField`. If the field is an enum, `kNames` lists the names of its values.
+// Defines a setting that is stored in the field `kField`. If the field is an enum, `kNames` lists
+// the names of its values.
 template <auto kField, const auto& kNames = kNoChoices,
           class Field =
               std::remove_cvref_t<decltype(section_of(std::declval<Config&>(), kField).*kField)>>
@@ -713,7 +714,8 @@ inline std::string environment_variable_name(const SettingDefinition& key) {
   return name;
 }
 
-// Descriptions of valid values, by SettingType. The entries for kInteger and kChoice are empty, because valid_values_text() generates them.
+// Descriptions of valid values, by SettingType. The entries for kInteger and kChoice are empty,
+// because valid_values_text() generates them.
 inline constexpr std::array<std::string_view, 11> kValidValueTexts = {
     "",
     "true or false",

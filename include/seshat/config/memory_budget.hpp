@@ -58,8 +58,8 @@ struct MemoryBudget {
   return shares;
 }
 
-// Returns the memory that one write may use for its changes. This memory is not part of the MemoryBudget. If
-// the write runs a script, the script may use the same amount. `setting_mb` is
+// Returns the memory that one write may use for its changes. This memory is not part of the
+// MemoryBudget. If the write runs a script, the script may use the same amount. `setting_mb` is
 // limits.max_memory_per_write_mb; 0 derives the limit from `memory_mb`.
 [[nodiscard]] constexpr std::uint64_t max_write_memory_bytes(std::uint64_t memory_mb,
                                                              std::uint64_t setting_mb) {

@@ -165,8 +165,9 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
          !shape.ends_with("00");
 }
 
-// Returns the position of the first mistake that would crash toml++, or npos. Up to version 3.4, toml++ fails an assertion on a section without a name ("[.raft]", marzer/tomlplusplus#301), a '}' where
-// a list expects a value ("[{...}, }]"), and a date without its time ("2026-01-01T:"). Many
+// Returns the position of the first mistake that would crash toml++, or npos. Up to version 3.4,
+// toml++ fails an assertion on a section without a name ("[.raft]", marzer/tomlplusplus#301), a '}'
+// where a list expects a value ("[{...}, }]"), and a date without its time ("2026-01-01T:"). Many
 // non-ASCII letters cause undefined behavior, so only ASCII is accepted outside of strings and
 // comments.
 [[nodiscard]] inline std::size_t find_misplaced_character(std::string_view text) {

@@ -156,7 +156,8 @@ class ConfigValidator {
     add_violation(Severity::kWarning, std::string(key), std::string(related_key),
                   display_value(key), std::move(what));
   }
-  // Returns a setting's value for an error message. Returns "" for a secret or a member list, because a secret must stay hidden and a list is too long.
+  // Returns a setting's value for an error message. Returns "" for a secret or a member list,
+  // because a secret must stay hidden and a list is too long.
   [[nodiscard]] std::string display_value(std::string_view path) const {
     const SettingDefinition& key = *find_setting(path);
     return key.is_secret || key.type == SettingType::kMembers ? "" : format_value(key.get(config_));
@@ -340,8 +341,7 @@ class ConfigValidator {
     add_warning(
         key, "client.requirepass",
         "the metrics are readable without a password: set client.requirepass, or keep the port in "
-        "a "
-        "private network");
+        "a private network");
   }
 
   void check_sql() {
@@ -603,8 +603,8 @@ inline std::vector<std::string_view> apply_profile(Config& config, const GivenKe
   return warnings;
 }
 
-// Returns all rules that `config` violates. Each single value must have passed validation_error(). Call
-// this function before fill_derived_settings().
+// Returns all rules that `config` violates. Each single value must have passed validation_error().
+// Call this function before fill_derived_settings().
 [[nodiscard]] inline std::vector<RuleViolation> find_rule_violations(const Config& config,
                                                                      const GivenKeys& given) {
   return detail::ConfigValidator(config, given).run();

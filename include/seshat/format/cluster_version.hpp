@@ -30,7 +30,8 @@ enum class ClusterVersion : std::uint8_t {
 };
 
 // A bit set of the optional features of a build. A cluster uses a feature only if all its members
-// have the feature. Nodes of release 1.0 send their operation format version in the same field: 4 without Lua, and 5 with Lua. The bits are chosen to match these two values.
+// have the feature. Nodes of release 1.0 send their operation format version in the same field: 4
+// without Lua, and 5 with Lua. The bits are chosen to match these two values.
 using Capabilities = std::uint32_t;
 inline constexpr Capabilities kCanRunScripts = 1;
 inline constexpr Capabilities kCanRunCommands = 4;  // set in every build

@@ -35,7 +35,9 @@ struct DatabaseState {
   friend bool operator==(const DatabaseState&, const DatabaseState&) = default;
 };
 
-// The states of all Redis databases of a Raft group. This object is copied for each batch of log entries, so it must be small: a database with an index of 16 or more takes memory only once it is used.
+// The states of all Redis databases of a Raft group. This object is copied for each batch of log
+// entries, so it must be small: a database with an index of 16 or more takes memory only once it is
+// used.
 class DatabaseStates {
  public:
   DatabaseStates() {
@@ -61,7 +63,8 @@ class DatabaseStates {
   [[nodiscard]] std::uint32_t storage_number(std::uint32_t database) const {
     return (*this)[database].number;
   }
-  // Returns the index of the database with the given storage number. Returns nullopt if there is none, as happens after a flush.
+  // Returns the index of the database with the given storage number. Returns nullopt if there is
+  // none, as happens after a flush.
   [[nodiscard]] std::optional<std::uint32_t> find_by_storage_number(std::uint32_t number) const {
     std::optional<std::uint32_t> found;
     for_each([&](std::uint32_t database, const DatabaseState& state) {
@@ -96,8 +99,8 @@ class DatabaseStates {
     std::uint32_t database;
     DatabaseState state;
   };
-  // Returns the state of a database whose index is kStandardDatabaseCount or higher. Creates the state on first
-  // use.
+  // Returns the state of a database whose index is kStandardDatabaseCount or higher. Creates the
+  // state on first use.
   [[nodiscard]] DatabaseState& find_or_add_database(std::uint32_t database) {
     const auto found =
         std::ranges::lower_bound(extra_databases_, database, {}, &ExtraDatabase::database);

@@ -73,8 +73,8 @@ concept Text = std::same_as<T, std::string> || std::same_as<T, std::string_view>
   return static_cast<std::uint64_t>(number);
 }
 
-// Encodes the fields that describe() passes to it. `Out` is a wire::Writer, or a wire::SizeCounter that
-// only counts the bytes.
+// Encodes the fields that describe() passes to it. `Out` is a wire::Writer, or a wire::SizeCounter
+// that only counts the bytes.
 template <class Out>
 class FieldWriter {
  public:
@@ -245,9 +245,9 @@ class FieldReader {
   std::uint32_t version_ = 0;
 };
 
-// record_to_encode() converts a list element to the record that is encoded for it. decode_list_element()
-// decodes an element and appends it to a list. Overload both for element types that have no
-// describe().
+// record_to_encode() converts a list element to the record that is encoded for it.
+// decode_list_element() decodes an element and appends it to a list. Overload both for element
+// types that have no describe().
 template <class Record, class Out>
 [[nodiscard]] const Record& record_to_encode(const Record& element,
                                              const FieldWriter<Out>& /*by*/) {

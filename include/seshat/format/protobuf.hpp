@@ -157,7 +157,8 @@ struct Reader {
     return copier.ok;
   }
   // Decodes one string, number or message. Returns false if the input has a number where bytes are
-  // expected. To detect that case, it checks the stream's callback: for a number, nanopb passes a temporary stream that does not use read_input().
+  // expected. To detect that case, it checks the stream's callback: for a number, nanopb passes a
+  // temporary stream that does not use read_input().
   template <class Message, class T>
   static bool read_element(pb_istream_t* in, T& value) {
     if constexpr (codec::Text<T>) {

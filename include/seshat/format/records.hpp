@@ -286,7 +286,8 @@ struct Operation {
   // The keys that the operation's scripts may use.
   KeyScope scope = {};
   bool is_monitored = false;  // whether to report the commands that scripts call, for MONITOR
-  // The next four fields are 0 in a cluster that has always had one shard (kv/shards/access_state.hpp).
+  // The next four fields are 0 in a cluster that has always had one shard
+  // (kv/shards/access_state.hpp).
   std::uint64_t routing_epoch = 0;  // version of the shard map that routed the operation
   std::uint32_t pipeline = 0;       // identifies the client's connection; 0: none
   // Keeps pipelined writes in order: this entry is refused if another entry of the same client was
@@ -729,7 +730,8 @@ struct Frame {
   std::vector<ForwardedRequest> forwarded;
   std::vector<ForwardedReply> forwarded_replies;
   bool heard = false;  // the sender got data from the receiver since its last frame
-  // If not 0, this frame has a single message with a body of this size. The body is too large for one frame, and follows in the `piece` of later frames.
+  // If not 0, this frame has a single message with a body of this size. The body is too large for
+  // one frame, and follows in the `piece` of later frames.
   std::uint64_t body_size_bytes = 0;
   std::string piece;  // the next chunk of a large message body
   // Pub/Sub messages and their control messages.

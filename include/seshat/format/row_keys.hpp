@@ -48,7 +48,8 @@
 
 namespace seshat {
 
-// The first byte of a row key, which says what the row stores. Keys with a "WithDatabase" prefix also contain the database's storage number; the others imply number 0.
+// The first byte of a row key, which says what the row stores. Keys with a "WithDatabase" prefix
+// also contain the database's storage number; the others imply number 0.
 inline constexpr char kValuePrefix = '\x10';
 inline constexpr char kValueWithDatabasePrefix = '\x11';
 inline constexpr char kExpiryPrefix = '\x20';
@@ -60,7 +61,8 @@ inline constexpr std::string_view kImportProgressRowKey = "\x79";
 inline constexpr std::size_t kValueKeyHeaderBytes = 9;  // size of the prefix, slot and hash
 // The size of the prefix, expiry time, slot and hash in a key of the expiry index.
 inline constexpr std::size_t kExpiryKeyHeaderBytes = 17;
-// The size of two fields that a row key has only if its storage number is not 0: the reserved field CC and the storage number DD.
+// The size of two fields that a row key has only if its storage number is not 0: the reserved field
+// CC and the storage number DD.
 inline constexpr std::size_t kDatabaseFieldsBytes = 8;
 
 // Returns the 64-bit FNV-1a hash of `key`. The function must never change, because row keys on disk
@@ -110,7 +112,8 @@ struct ValueRowKeyParts {
   return place;
 }
 
-// Returns the lowest row key at `position` (slot and hash) in the database with the storage number `number`.
+// Returns the lowest row key at `position` (slot and hash) in the database with the storage number
+// `number`.
 [[nodiscard]] inline std::string first_row_key_at(std::uint32_t number, std::uint64_t position) {
   std::string bytes;
   append_big_endian(bytes, position, 8);
@@ -120,7 +123,8 @@ struct ValueRowKeyParts {
   return row.append(bytes, 2);
 }
 
-// Writes to `out` the expiry index key for the value at `value_key`. The result begins with kExpiryPrefix or kExpiryWithDatabasePrefix.
+// Writes to `out` the expiry index key for the value at `value_key`. The result begins with
+// kExpiryPrefix or kExpiryWithDatabasePrefix.
 inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view value_key,
                                  std::string& out) {
   out.assign(1, value_key.starts_with(kValueWithDatabasePrefix) ? kExpiryWithDatabasePrefix
@@ -143,8 +147,8 @@ inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view v
 }
 
 // Returns the key of the row that records when the value at `value_key` was last deleted. Values
-// whose hashes end in the same 16 bits share one row. The database's storage number is mixed into the
-// hash, so that equal keys in two databases rarely share a row.
+// whose hashes end in the same 16 bits share one row. The database's storage number is mixed into
+// the hash, so that equal keys in two databases rarely share a row.
 [[nodiscard]] inline std::string last_removal_row_key(std::uint32_t number,
                                                       std::string_view value_key) {
   constexpr std::uint32_t kHashMultiplier = 0x9e37;  // 2^16 divided by the golden ratio

@@ -92,7 +92,8 @@ struct Ownership {
   bool is_closed = false;   // requests for `keys` must wait until the move commits or is cancelled
   std::uint64_t token = 0;  // a random id of the process that sends the rows
   std::uint64_t sequence = 0;
-  // A fingerprint of the databases' storage numbers. Flushing a database changes its number, so the fingerprint reveals a flush during the move.
+  // A fingerprint of the databases' storage numbers. Flushing a database changes its number, so the
+  // fingerprint reveals a flush during the move.
   std::uint64_t numbers = 0;
   std::vector<KeyCount> counts;  // key counts of each database for which rows have arrived
 

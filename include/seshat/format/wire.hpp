@@ -150,7 +150,8 @@ class Reader {
   explicit Reader(std::string_view bytes)
       : cursor_(bytes.data()), end_(bytes.data() + bytes.size()) {}
 
-  // Moves to the next field. Returns false at the end, if the input is invalid, or after mark_invalid().
+  // Moves to the next field. Returns false at the end, if the input is invalid, or after
+  // mark_invalid().
   [[nodiscard]] bool next();
   [[nodiscard]] std::uint32_t field_number() const { return field_number_; }
 
@@ -242,8 +243,8 @@ class Reader {
 
 // ---- Writer -------------------------------------------------------------------------------------
 
-// Appends the buffered varints to the string. If this were inlined into write_tag_and_varint(), each number
-// would take a third more instructions.
+// Appends the buffered varints to the string. If this were inlined into write_tag_and_varint(),
+// each number would take a third more instructions.
 [[gnu::noinline]] inline void Writer::flush() {
   out_.append(buffer_.data(), buffered_bytes_);
   buffered_bytes_ = 0;

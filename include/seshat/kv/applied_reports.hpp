@@ -61,8 +61,9 @@ class ApplyReportQueue {
     has_queued_reports_ = !queued_reports_.empty();
     return taken;
   }
-  // Turns reporting off until the next enable_reporting(), and discards pending reports. A batch that is
-  // being applied may still publish its report; the next disable_reporting() discards that report.
+  // Turns reporting off until the next enable_reporting(), and discards pending reports. A batch
+  // that is being applied may still publish its report; the next disable_reporting() discards that
+  // report.
   void disable_reporting() {
     if (is_reporting_enabled_) is_reporting_enabled_ = false;
     if (!has_queued_reports_) return;
@@ -73,7 +74,8 @@ class ApplyReportQueue {
 
   // ---- Applying
   // Starts the report of a new batch. The order of the atomic accesses ensures that either this
-  // function sees a concurrent enable_reporting(), or enable_reporting() sees that the batch has begun.
+  // function sees a concurrent enable_reporting(), or enable_reporting() sees that the batch has
+  // begun.
   void begin_batch() {
     has_unreported_batch_ = true;
     is_reporting_batch_ = is_reporting_enabled_;
@@ -223,7 +225,8 @@ class ReadyKeyReports : public ApplyReportQueue<ReadyKeys> {
   void mark_all_changed() { batch_report().all_keys_changed = true; }
 };
 
-// Maps each Redis database to the storage number that its row keys contain. Other threads read the numbers through a seqlock.
+// Maps each Redis database to the storage number that its row keys contain. Other threads read the
+// numbers through a seqlock.
 class DatabaseStorageNumbers {
  public:
   DatabaseStorageNumbers() {
@@ -237,15 +240,15 @@ class DatabaseStorageNumbers {
   [[nodiscard]] std::uint32_t storage_number(std::uint32_t database) const {
     return numbers_[database];
   }
-  // Returns whether no storage number has changed since seqlock_version() returned `version`. If none has, all
-  // rows read in that time were looked up under the right numbers.
+  // Returns whether no storage number has changed since seqlock_version() returned `version`. If
+  // none has, all rows read in that time were looked up under the right numbers.
   [[nodiscard]] bool is_unchanged_since(std::uint64_t version) const {
     return version % 2 == 0 && seqlock_version_ == version;
   }
 
   // ---- Applying
-  // Begins a seqlock write if `next` changes any storage number. Call this function before the batch's
-  // rows become visible.
+  // Begins a seqlock write if `next` changes any storage number. Call this function before the
+  // batch's rows become visible.
   void begin_renumbering(const DatabaseStates& next) {
     if (seqlock_version_ % 2 == 0 && have_database_numbers_changed(next)) ++seqlock_version_;
   }

@@ -82,8 +82,8 @@ inline std::string database_index_error(std::string_view text) {
   return number;
 }
 
-// Parses an integer of at least `minimum`. On failure, writes `problem` as an error reply and returns
-// nullopt.
+// Parses an integer of at least `minimum`. On failure, writes `problem` as an error reply and
+// returns nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> parse_integer_at_least(resp::Writer& reply,
                                                                         std::string_view text,
                                                                         std::int64_t minimum,
@@ -126,8 +126,8 @@ struct IndexRange {
   std::uint64_t count = 0;
 };
 
-// Converts inclusive indexes, as in LRANGE, to an IndexRange within `size` elements. Negative indexes
-// count from the end.
+// Converts inclusive indexes, as in LRANGE, to an IndexRange within `size` elements. Negative
+// indexes count from the end.
 [[nodiscard]] inline IndexRange resolve_index_range(std::int64_t first, std::int64_t last,
                                                     std::uint64_t size) {
   const auto count = static_cast<std::int64_t>(size);

@@ -90,9 +90,9 @@ class ScriptCallRecorder {
     return keys;
   }
 
-  // Markers are recorded like command names, and flag a script as unsafe for sharding. kCrossSlotMarker means that the
-  // script would fail if database 0 were sharded. kCrossDatabaseMarker means that it would fail in any
-  // cluster with several shards.
+  // Markers are recorded like command names, and flag a script as unsafe for sharding.
+  // kCrossSlotMarker means that the script would fail if database 0 were sharded.
+  // kCrossDatabaseMarker means that it would fail in any cluster with several shards.
   static constexpr std::string_view kCrossSlotMarker = "!slots";
   static constexpr std::string_view kCrossDatabaseMarker = "!databases";
   // Records the marker `name`, unless it is already recorded.
@@ -115,8 +115,8 @@ class ScriptCallRecorder {
     return text + monitor_lines_;
   }
 
-  // Parses a result of encode_report(). Calls on_count(CallCount) for each command's call counts, and
-  // on_call(database, quoted arguments) for each call recorded for MONITOR.
+  // Parses a result of encode_report(). Calls on_count(CallCount) for each command's call counts,
+  // and on_call(database, quoted arguments) for each call recorded for MONITOR.
   template <class OnCount, class OnCall>
   static void parse_report(std::string_view report, OnCount on_count, OnCall on_call) {
     for (const std::string_view line : split(report, "\n")) {

@@ -170,8 +170,8 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
   call.reply.error("ERR invalid expire time in '" + std::string(call.name) + "' command");
 }
 
-// Converts `time` to milliseconds since 1970. The result may be in the past, or even negative. On failure,
-// writes an error reply and returns nullopt.
+// Converts `time` to milliseconds since 1970. The result may be in the past, or even negative. On
+// failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> parse_signed_expiry_ms(
     const WriteCall& call, const ExpireTimeArgument& time) {
   const auto given = resp::parse_integer(time.text);
@@ -209,7 +209,9 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
 
 // ---- The table ----------------------------------------------------------------------------------
 
-// The RESP2 encoding of a null array. Write commands produce RESP3 replies, and RESP3 has no null array. So they append this constant instead of calling null_array(), and a RESP2 client still gets a null array.
+// The RESP2 encoding of a null array. Write commands produce RESP3 replies, and RESP3 has no null
+// array. So they append this constant instead of calling null_array(), and a RESP2 client still
+// gets a null array.
 inline constexpr std::string_view kNullArrayReply = "*-1\r\n";
 
 // The size limit for channel names and subscription patterns.
@@ -237,7 +239,8 @@ using LocalFunction = void (*)(const LocalCall& call);
 // Executes a read command: appends the reply and returns kFound. If it returns anything else, it
 // has appended nothing.
 using ReadFunction = Lookup (*)(const ReadCall& call, resp::Writer& reply);
-// Executes a write command, and appends the reply. If `call.is_validating()`, it appends only errors.
+// Executes a write command, and appends the reply. If `call.is_validating()`, it appends only
+// errors.
 using WriteFunction = void (*)(WriteCall& call);
 // Calls the read function `kFunction` with extra constant arguments, so that several commands can
 // share one function.

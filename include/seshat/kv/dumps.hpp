@@ -303,7 +303,9 @@ class PayloadReader {
 
 // Returns whether the payload holds one complete value whose elements have allowed sizes.
 //
-// Three compressed bytes may expand to 264, so an 8 MB payload could take a second to check and 700 MB of memory on every node. To prevent that, the total size of the elements is also limited, to about the memory limit of a log entry (KeyValueStateMachine).
+// Three compressed bytes may expand to 264, so an 8 MB payload could take a second to check and 700
+// MB of memory on every node. To prevent that, the total size of the elements is also limited, to
+// about the memory limit of a log entry (KeyValueStateMachine).
 inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::uint64_t version,
                              std::uint64_t max_value_size_bytes) {
   constexpr std::uint64_t kBaseSizeLimitBytes = 64ULL << 20;
@@ -332,7 +334,9 @@ inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::
          longest_bytes <= max_value_size_bytes;
 }
 
-// Returns the work limit for validating a RESTORE payload. A payload is validated twice: when the arguments are checked, and when the command is applied. If the first validation reaches the limit, it gives up and lets the payload pass. The second is charged to the log entry.
+// Returns the work limit for validating a RESTORE payload. A payload is validated twice: when the
+// arguments are checked, and when the command is applied. If the first validation reaches the
+// limit, it gives up and lets the payload pass. The second is charged to the log entry.
 [[nodiscard]] inline std::uint64_t validation_work_limit(const WriteCall& call) {
   constexpr std::uint64_t kMaxEventLoopWorkUnits = 50'000;
   if (call.entry == nullptr) return call.is_urgent ? kMaxEventLoopWorkUnits : Budget::kUnlimited;
@@ -530,7 +534,8 @@ inline void restore_expiring_hash(WriteCall& call, backup::RdbElementReader& fie
 // SESHAT.XRESTORE key part ...
 // Adds backed-up parts of a stream, such as entries and consumer groups (backup/record.hpp), to the
 // stream at `key`. Parts that conflict with the stream are ignored, so they can safely be sent
-// twice. This command is needed because a deleted entry may still be pending in a group, and no Redis command can restore that pending record.
+// twice. This command is needed because a deleted entry may still be pending in a group, and no
+// Redis command can restore that pending record.
 inline void xrestore(WriteCall& call) {
   // The cost of each argument in a stream part. It counts towards the log entry's work limit.
   constexpr std::uint64_t kWorkPerArgument = 20;

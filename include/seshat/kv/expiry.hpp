@@ -191,8 +191,8 @@ namespace expiry_detail {
 inline constexpr std::size_t kMaxSkippedRows = 1024;
 
 // Adds the expired keys in one part of the expiry index to `found`. Part 0 covers the database with
-// the internal number 0, and part 1 covers all others. Skips the slots and databases in `absent`, which
-// this shard does not own.
+// the internal number 0, and part 1 covers all others. Skips the slots and databases in `absent`,
+// which this shard does not own.
 inline Lookup scan_index_part(std::size_t part, const OrderedMap& map, const ExpiryScan& scan,
                               const MachineState& state, const KeySet& absent, ExpiredKeys& found) {
   const char prefix = part == 0 ? kExpiryPrefix : kExpiryWithDatabasePrefix;

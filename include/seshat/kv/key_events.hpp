@@ -292,8 +292,8 @@ void visit_notifications(const KeyEvent& event, KeyEventClasses classes, Visit v
 
 // ---- Names --------------------------------------------------------------------------------------
 
-// Chooses the event names for a command from the table kEventNamesByCommand. A command that the table does not
-// list uses its own name as the event name.
+// Chooses the event names for a command from the table kEventNamesByCommand. A command that the
+// table does not list uses its own name as the event name.
 inline void KeyEvents::begin_command(std::span<const std::string_view> args) {
   if (!are_notifications_on_) return;
   event_names_ = event_names_of(args[0]);
@@ -363,7 +363,9 @@ inline void KeyEvents::set_element_move_events(Args args, std::string_view taken
   }
 }
 
-// Sets the event names that depend on the command's arguments. Only the argument count has been checked, so the arguments may be invalid. That is harmless, because an invalid command causes no events.
+// Sets the event names that depend on the command's arguments. Only the argument count has been
+// checked, so the arguments may be invalid. That is harmless, because an invalid command causes no
+// events.
 inline void KeyEvents::set_names_from_arguments(Args args) {
   const auto is = [&](std::string_view name) { return event_names_.command == name; };
   const auto is_left = [](std::string_view arg) { return equals_ignoring_case(arg, "left"); };

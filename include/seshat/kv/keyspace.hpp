@@ -215,8 +215,8 @@ class Keyspace {
   bool rename(std::string_view from, std::string_view to);
   // Removes the key if it has expired, and returns whether it was removed.
   bool remove_if_expired(std::string_view key);
-  // Removes some expired fields of a hash, unless is_locked_by_import(). Returns false if the hash has no
-  // expired fields.
+  // Removes some expired fields of a hash, unless is_locked_by_import(). Returns false if the hash
+  // has no expired fields.
   bool remove_expired_fields(std::string_view key);
   // Returns whether a watched key is unchanged since WATCH created `token`.
   [[nodiscard]] bool is_watched_key_unchanged(std::string_view key, const struct WatchToken& token);
@@ -263,7 +263,9 @@ class Keyspace {
   // Returns access to the rows that is not charged to the entry's budget.
   [[nodiscard]] Batch& unlimited_rows() { return unlimited_rows_; }
   void attach_observer(KeyObserver& observer) { key_observer_ = &observer; }
-  // Sets the tag that new collection ids contain. A collection keeps its id when it moves to another shard, so the id could clash with one created there. A shard that has received keys avoids this by using its group id as the tag.
+  // Sets the tag that new collection ids contain. A collection keeps its id when it moves to
+  // another shard, so the id could clash with one created there. A shard that has received keys
+  // avoids this by using its group id as the tag.
   void set_collection_id_tag(std::uint64_t tag) { collection_id_tag_ = tag; }
   // Seeds next_random() with a log index, so that all replicas draw the same numbers.
   void seed_random_from(Index entry) { random_seed_ = entry.value; }

@@ -37,7 +37,8 @@ namespace seshat {
 
 // ACL categories are derived from the command table, so a new command needs no extra listing.
 //
-// The ACL rules in a log entry can name a category, so all replicas must agree on which commands are in each category. Changing a command's categories therefore needs a new cluster version.
+// The ACL rules in a log entry can name a category, so all replicas must agree on which commands
+// are in each category. Changing a command's categories therefore needs a new cluster version.
 
 // All ACL categories, in the order in which ACL CAT lists them.
 inline constexpr auto kAclCategories = std::to_array<std::string_view>(
@@ -475,7 +476,8 @@ namespace script_commands {
 // The permissions of a restricted user, against which the commands of a script are checked.
 class ScriptPermissions {
  public:
-  // Parses `permissions`, a result of Permissions::rules_text(). If it is damaged, nothing is allowed.
+  // Parses `permissions`, a result of Permissions::rules_text(). If it is damaged, nothing is
+  // allowed.
   ScriptPermissions(std::string_view permissions, CommandTable commands)
       : permissions_(parse_or_deny_all(permissions, commands)), commands_(commands) {}
 

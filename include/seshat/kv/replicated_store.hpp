@@ -122,14 +122,15 @@ class ReplicatedStore {
   // the master of the shard, although another node leads it.
   [[nodiscard]] virtual bool was_master_within(GroupId group, std::uint64_t ms) const = 0;
   // Returns a number that changes each time this node gains a replica of the group, or 0 while it
-  // has no replica. Without a replica, cached_rows() and read_from_disk() find no keys, and reads must
-  // use read_remotely().
+  // has no replica. Without a replica, cached_rows() and read_from_disk() find no keys, and reads
+  // must use read_remotely().
   [[nodiscard]] virtual std::uint64_t replica_generation(GroupId group) const = 0;
   // Runs a read on the group's leader. `body` is the encoded request for the leader's RemoteReader,
   // and waiter.on_done() gets the reply.
   virtual void read_remotely(GroupId group, WriteTicket after, std::string body,
                              Waiter& waiter) = 0;
-  // Returns whether requests wait for this group to elect a leader (LocalNode::check_pending_elections).
+  // Returns whether requests wait for this group to elect a leader
+  // (LocalNode::check_pending_elections).
   [[nodiscard]] virtual bool awaits_leader(GroupId group) const = 0;
   // Proposes the operation with the leader's timestamp, or forwards it to the leader; see
   // Replica::propose.
@@ -141,7 +142,8 @@ class ReplicatedStore {
   [[nodiscard]] virtual WriteTicket last_commit_step(GroupId group) const = 0;
   // Returns which keys the shard owns, and which of them are locked.
   [[nodiscard]] virtual const PublishedAccessState& access_state(GroupId group) const = 0;
-  // Runs `work` after the next change to the shard map, or to the group's leader, key locks or key ownership. If nothing changes, `work` runs at the next tick.
+  // Runs `work` after the next change to the shard map, or to the group's leader, key locks or key
+  // ownership. If nothing changes, `work` runs at the next tick.
   virtual void run_on_shard_change(GroupId group, std::function<void()> work) = 0;
   // Returns the slots that have recently moved to another shard. Redis Cluster clients may still
   // believe that this node is their master.

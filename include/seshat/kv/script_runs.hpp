@@ -187,8 +187,8 @@ inline std::string precheck_error_reply(std::string_view body) {
 }
 
 // Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply. Any
-// database below kStandardDatabaseCount is accepted, whatever this node's settings say, because all replicas
-// must agree. In a cluster with many shards, only the `current` database is accepted.
+// database below kStandardDatabaseCount is accepted, whatever this node's settings say, because all
+// replicas must agree. In a cluster with many shards, only the `current` database is accepted.
 [[nodiscard]] inline std::optional<std::uint32_t> run_select(Args args,
                                                              const ScriptPermissions* user,
                                                              KeyScope scope, std::uint32_t current,
@@ -325,7 +325,9 @@ class BudgetedCallHandler : public script::ScriptHost {
 
 // ---- Log entries --------------------------------------------------------------------------------
 
-// Returns how many steps (Lua instructions) a script may run without calling a command. The log entry's work limit has to be high, because commands can be slow. The limit returned here can be lower, so that an endless loop of pure Lua ends sooner.
+// Returns how many steps (Lua instructions) a script may run without calling a command. The log
+// entry's work limit has to be high, because commands can be slow. The limit returned here can be
+// lower, so that an endless loop of pure Lua ends sooner.
 [[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keys) {
   if (keys.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
   return std::max(Operation::kDefaultMaxSteps,

@@ -5,8 +5,8 @@
 //   digests            [ 99 to 102     ][ 103 to 104  the last interval grows with each entry
 //
 // All replicas apply the same entries to the same data, so they must write the same rows and get
-// the same digests. node/divergence_detector.hpp compares them. A digest is not affected by how a replica
-// batches its entries, or by rows that it removes in the background.
+// the same digests. node/divergence_detector.hpp compares them. A digest is not affected by how a
+// replica batches its entries, or by rows that it removes in the background.
 //
 // After a restart or a snapshot, a replica usually starts in the middle of an interval. The digest
 // of that partial interval is not compared.
@@ -70,7 +70,8 @@ class StateDigests {
         digest.hash + std::exchange(entry_changes_hash_, 0) + kGoldenRatio, counts ^ kGoldenRatio);
     digest.last = state.applied_index;
   }
-  // Makes the digests of the batch visible to recent_digests(). Call it when the batch is committed.
+  // Makes the digests of the batch visible to recent_digests(). Call it when the batch is
+  // committed.
   void publish_batch() {
     committed_interval_ = current_interval_;
     const std::lock_guard lock(mutex_);

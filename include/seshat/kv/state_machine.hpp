@@ -105,9 +105,9 @@ class KeyValueStateMachine final : public StateMachine {
   // Sets the enabled classes of keyspace notifications. Any thread may call it.
   void set_event_classes(KeyEventClasses classes) { key_events_.set_enabled_classes(classes); }
   [[nodiscard]] KeyEventClasses event_classes() const { return key_events_.enabled_classes(); }
-  // applied_time_ms() returns the timestamp of the last committed state. can_keys_expire() returns whether that
-  // state has keys that may expire. Both values are updated after the rows, so that no reader sees
-  // a live key as expired. Any thread may call these functions.
+  // applied_time_ms() returns the timestamp of the last committed state. can_keys_expire() returns
+  // whether that state has keys that may expire. Both values are updated after the rows, so that no
+  // reader sees a live key as expired. Any thread may call these functions.
   [[nodiscard]] std::uint64_t applied_time_ms() const { return applied_time_ms_; }
   [[nodiscard]] bool can_keys_expire() const { return can_keys_expire_; }
   // Returns whether the replica was moved to another node. Call it only before entries are applied.
@@ -172,7 +172,8 @@ class KeyValueStateMachine final : public StateMachine {
     access_state_.undo_batch();
     change_recorder_.roll_back();
   }
-  // Makes the internal database numbers, the current time and the expiry state visible to other threads.
+  // Makes the internal database numbers, the current time and the expiry state visible to other
+  // threads.
   void publish_applied_state();
   void free_large_buffers();
 
@@ -314,8 +315,8 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
     if (is_undone) {
       batch.roll_back();
       state = before;
-      // roll_back() has also discarded the changes of the batch's earlier entries. Apply those entries
-      // again, and leave this one out.
+      // roll_back() has also discarded the changes of the batch's earlier entries. Apply those
+      // entries again, and leave this one out.
       if (!outcomes.empty()) {
         return apply_entry_batch(batch, entries.first(outcomes.size()), state, digests, state_key,
                                  options, apply_entry);
@@ -468,7 +469,8 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   if (!outcome) return outcome;
   if (outcome->kind == Outcome::Kind::kTooLarge) {
     if (keys.rows().remaining_work_units() == 0) outcome->detail = Outcome::kOutOfSteps;
-    // Undo the side effects of the batch. apply_entry_batch() then applies its earlier entries again.
+    // Undo the side effects of the batch. apply_entry_batch() then applies its earlier entries
+    // again.
     key_events_.drop_events_from(entry.index);
     ready_key_reports_.discard_batch_report();
     change_reports_.discard_batch_report();
@@ -809,7 +811,8 @@ inline Result<Outcome> SystemStateMachine::apply_entry(Batch& batch, const raft:
 }
 
 // Stores a new membership if its version directly follows the current one; the outcome is then 1.
-// Otherwise the outcome is 0, and the proposer retries. That happens if two leaders have each proposed a change.
+// Otherwise the outcome is 0, and the proposer retries. That happens if two leaders have each
+// proposed a change.
 inline Result<Outcome> SystemStateMachine::set_membership(Batch& batch, std::string_view record) {
   Result<ClusterMembership> next = codec::decode_membership(record);
   if (!next) return next.error();

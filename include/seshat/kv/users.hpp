@@ -436,8 +436,8 @@ class UserChangeQueue {
     unpublished_changes_ = {};
     unpublished_changes_.is_full_list = true;
   }
-  // Makes the current batch of user changes available to take_changes(). Call it once the changes are
-  // visible to readers of the store.
+  // Makes the current batch of user changes available to take_changes(). Call it once the changes
+  // are visible to readers of the store.
   void publish() {
     if (unpublished_changes_.empty()) return;
     const std::lock_guard lock(mutex_);
@@ -594,7 +594,8 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
 
 }  // namespace user_store_detail
 
-// Returns whether `arguments` is valid for a log entry that changes ACL users; see apply_user_change().
+// Returns whether `arguments` is valid for a log entry that changes ACL users; see
+// apply_user_change().
 [[nodiscard]] inline bool is_valid_user_change(std::span<const std::string_view> arguments) {
   if (arguments.size() < 2) return false;
   if (arguments[0] == "set") return !acl::has_whitespace_or_nul(arguments[1]);

@@ -20,14 +20,14 @@ namespace seshat {
 
 // The two times by which a read decides whether a key has expired. `applied_time_ms` is the state
 // machine's clock, which all replicas share; a key that has expired by this clock is absent.
-// `leader_time_ms` is the leader's clock. If a key has expired only by `leader_time_ms`, the read must wait for a
-// log entry that advances `applied_time_ms` (docs/consistency.md).
+// `leader_time_ms` is the leader's clock. If a key has expired only by `leader_time_ms`, the read
+// must wait for a log entry that advances `applied_time_ms` (docs/consistency.md).
 struct ReadTimes {
   std::uint64_t applied_time_ms = 0;
   std::uint64_t leader_time_ms = 0;
-  // Whether a log entry has advanced applied_time_ms since the request arrived. If so, the expiry of hash
-  // fields is checked only against applied_time_ms, not leader_time_ms. Without this rule, a read of a large hash
-  // could wait forever while one field after another expires.
+  // Whether a log entry has advanced applied_time_ms since the request arrived. If so, the expiry
+  // of hash fields is checked only against applied_time_ms, not leader_time_ms. Without this rule,
+  // a read of a large hash could wait forever while one field after another expires.
   bool is_applied_time_fresh = false;
   // Returns the time from which a key's remaining time to live is computed.
   [[nodiscard]] std::uint64_t latest_ms() const {
@@ -80,7 +80,8 @@ struct ReadScratch {
   return last_expiry_ms != 0 && last_expiry_ms <= time_ms;
 }
 
-// A time in the expiry index lies at most this far before the write that added it. expiry_index_time_ms() moves an older expiry time forward to meet this limit.
+// A time in the expiry index lies at most this far before the write that added it.
+// expiry_index_time_ms() moves an older expiry time forward to meet this limit.
 inline constexpr std::uint64_t kMaxOverdueMs = 5000;
 
 // Returns a value's time in the expiry index: when the key or its first field expires. Returns 0 if
@@ -94,7 +95,8 @@ inline constexpr std::uint64_t kMaxOverdueMs = 5000;
                   value.created_at_ms - std::min(value.created_at_ms, kMaxOverdueMs));
 }
 
-// Returns kAbsent if the value has expired by the state machine's clock. Returns kExpiryPending if it has expired only by the leader's clock. Otherwise returns kFound.
+// Returns kAbsent if the value has expired by the state machine's clock. Returns kExpiryPending if
+// it has expired only by the leader's clock. Otherwise returns kFound.
 [[nodiscard]] Lookup check_expiry(const StoredValue& value, const ReadTimes& times);
 
 // =================================================================================================

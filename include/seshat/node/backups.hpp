@@ -91,7 +91,9 @@ class BackupRecordReader {
     });
     return info;
   }
-  // Returns whether the snapshot is consistent for a backup. `hold` identifies the transaction that must have been blocking writes when the snapshot was taken. If `hold` is empty, the group must own all keys instead. Call read_info() first.
+  // Returns whether the snapshot is consistent for a backup. `hold` identifies the transaction that
+  // must have been blocking writes when the snapshot was taken. If `hold` is empty, the group must
+  // own all keys instead. Call read_info() first.
   [[nodiscard]] bool is_snapshot_consistent(TransactionId hold) const {
     std::string row;
     if (hold == TransactionId{}) return ownership_.absent.empty() && !ownership_.is_closed;
@@ -491,7 +493,8 @@ class BackupService final : public BackupSource {
       return job.second.groups.front().id != kFirstDataGroup;
     }));
   }
-  // Sends a backup request to `node`. If no valid reply arrives, `on_reply` gets a BackupStep whose `problem` is set.
+  // Sends a backup request to `node`. If no valid reply arrives, `on_reply` gets a BackupStep whose
+  // `problem` is set.
   void send_backup_request(NodeId node, const BackupStep& step,
                            const ReplyCallback& on_reply = {}) {
     Waiter& waiter = waiters_.add([node, on_reply](const Outcome* outcome) {

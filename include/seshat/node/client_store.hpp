@@ -71,8 +71,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     coordinator_.tick(shards);
   }
 
-  // Schedules the run_on_shard_change() callbacks of groups whose routing, locks or leader have changed.
-  // If `is_tick` is set, schedules all callbacks.
+  // Schedules the run_on_shard_change() callbacks of groups whose routing, locks or leader have
+  // changed. If `is_tick` is set, schedules all callbacks.
   void wake_change_waiters(bool is_tick) {
     if (change_waiters_.empty()) return;
     std::erase_if(change_waiters_, [&](ChangeWaiter& each) {
@@ -106,7 +106,8 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
         cluster.membership().member_state(cluster.id()) != MemberState::kJoining;
   }
   void set_remote_reader(RemoteReader* reader) { remote_reader_ = reader; }
-  // Client requests pause while, for example, a log is full or an election runs. Ends the pauses that are no longer needed. Returns true if it ended one; the caller then resumes the requests.
+  // Client requests pause while, for example, a log is full or an election runs. Ends the pauses
+  // that are no longer needed. Returns true if it ended one; the caller then resumes the requests.
   [[nodiscard]] bool end_write_pause() {
     const auto has_room = [this](GroupId group) { return !forwarding_.should_delay_writes(group); };
     bool may_continue = std::erase_if(paused_groups_, has_room) != 0;
@@ -152,7 +153,9 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   [[nodiscard]] bool awaits_leader(GroupId group) const override {
     return elections_.is_awaiting_leader(group);
   }
-  // Appends the operation to the group's log, or forwards it to the leader. A read may need an internal operation, such as advancing the expiry clock (Executor::advance_time_and_retry). That operation is forwarded even if the client's own writes would be redirected.
+  // Appends the operation to the group's log, or forwards it to the leader. A read may need an
+  // internal operation, such as advancing the expiry clock (Executor::advance_time_and_retry). That
+  // operation is forwarded even if the client's own writes would be redirected.
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (operation.type == OperationType::kScripts)
       operation.after_message = environment_.publishing.last_sent_message_id();

@@ -264,7 +264,8 @@ class ClusterMember final : public Group,
     });
     return groups;
   }
-  // Switches to a new shard map and opens its groups. A newly joined node also sees outdated maps while it replays the log; these are ignored.
+  // Switches to a new shard map and opens its groups. A newly joined node also sees outdated maps
+  // while it replays the log; these are ignored.
   [[nodiscard]] Result<void> adopt_shard_map(const ShardMap& map) {
     if (map.epoch < routing_.map().epoch) return {};
     const RoutingTable before = std::exchange(routing_, RoutingTable(map));
@@ -586,7 +587,9 @@ inline void ClusterMember::tick() {
   forget_silent_peers();
 }
 
-// Makes this node the only voter of the shards named by `seshat recover --shards`. The nodes that were thought lost may return and elect a leader. A shard that has a leader needs no recovery, so it is taken off the list.
+// Makes this node the only voter of the shards named by `seshat recover --shards`. The nodes that
+// were thought lost may return and elect a leader. A shard that has a leader needs no recovery, so
+// it is taken off the list.
 inline void ClusterMember::recover_shards() {
   constexpr std::uint64_t kRecoveryDelayMs = 3'000;
   std::vector<GroupId> shards = environment_.storage.identity().recovers;
@@ -809,7 +812,8 @@ inline void ClusterMember::on_metadata_read(
   disconnect_refused_peers();
 }
 
-// Returns whether this node reaches a majority of the group's voters. If the node has stepped down as leader for lack of a quorum, returns false even if its connections look healthy.
+// Returns whether this node reaches a majority of the group's voters. If the node has stepped down
+// as leader for lack of a quorum, returns false even if its connections look healthy.
 inline bool ClusterMember::can_reach_majority(const Replica& replica) const {
   const raft::Raft& raft = replica.raft();
   if (raft.lost_quorum()) return false;

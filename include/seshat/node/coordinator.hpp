@@ -17,11 +17,11 @@
 // commit or abort accordingly.
 //
 // An abort changes no key, and also leads to kEnded. If a key was locked or moving
-// (kv/shards/access_state.hpp), the WriteRequest waits and starts again (server/requests.hpp). Its later
-// attempts wait in the LockQueue; kCommit may wait there on the first attempt, too. The client gets
-// TRYAGAIN after limits.request_timeout_secs. If a shard has no leader, a request of up to 1 MB is
-// retried for a few seconds, and then gets CLUSTERDOWN. Other errors, such as NOQUORUM, are
-// returned at once.
+// (kv/shards/access_state.hpp), the WriteRequest waits and starts again (server/requests.hpp). Its
+// later attempts wait in the LockQueue; kCommit may wait there on the first attempt, too. The
+// client gets TRYAGAIN after limits.request_timeout_secs. If a shard has no leader, a request of up
+// to 1 MB is retried for a few seconds, and then gets CLUSTERDOWN. Other errors, such as NOQUORUM,
+// are returned at once.
 //
 // The coordinator stores nothing. If it dies, its client loses the connection, and the outcome is
 // unknown. The shards then complete the transaction. A participant sends kAbort to the decision
@@ -31,7 +31,8 @@
 // `a` stays locked, even for GET.
 //
 // If the link between two nodes stays broken, new requests that need it fail for about 5 s. The two
-// nodes then transfer their shards to nodes that reach all others (Placement::is_partly_partitioned).
+// nodes then transfer their shards to nodes that reach all others
+// (Placement::is_partly_partitioned).
 //
 // FLUSHALL and changes to Lua functions lock whole shards. Their decision shard is group 1. Their
 // reply waits for kFinish, because some requests, such as FCALL without keys, ignore locks.
@@ -93,7 +94,8 @@ class TransactionCoordinator {
       return lock_whole_shards(attempt, waited_ms);
     }
     attempt->decision_shard = parts.rbegin()->first;
-    // Give the transaction a lock priority (node/lock_queue.hpp). A transaction with only two shards locks them in order, so it can't deadlock. It gets a priority only after a long wait.
+    // Give the transaction a lock priority (node/lock_queue.hpp). A transaction with only two
+    // shards locks them in order, so it can't deadlock. It gets a priority only after a long wait.
     if (operation.awaits_locks && (parts.size() > 2 || waited_ms > kMaxWaitWithoutPriorityMs))
       attempt->lock_priority = waited_ms + 1;
     prepare(attempt);
@@ -105,8 +107,8 @@ class TransactionCoordinator {
     return last_proposals_.at(shard.value);
   }
 
-  // Blocks writes to all shards until release_locks(), or for about kTransactionTimeoutMs. Once `waiter` is notified
-  // of success, no other multi-shard transaction is in flight.
+  // Blocks writes to all shards until release_locks(), or for about kTransactionTimeoutMs. Once
+  // `waiter` is notified of success, no other multi-shard transaction is in flight.
   void block_all_writes(TransactionId id, Waiter& waiter) {
     const Operation nothing{.type = OperationType::kTransaction,
                             .arguments = {"0"},
@@ -382,8 +384,8 @@ class TransactionCoordinator {
     });
   }
 
-  // Proposes a two-phase commit entry to `shard`, and retries for up to kTransactionTimeoutMs. Calls `done`
-  // with the outcome, or with null if no attempt has succeeded.
+  // Proposes a two-phase commit entry to `shard`, and retries for up to kTransactionTimeoutMs.
+  // Calls `done` with the outcome, or with null if no attempt has succeeded.
   void propose_with_retries(
       GroupId shard, const CommitStep& step,
       const CallbackWaiters::Callback& done = [](const Outcome*) {},
@@ -446,7 +448,8 @@ class TransactionCoordinator {
   CallbackWaiters waiters_;
   // The last two-phase commit entry that this coordinator has proposed to each shard.
   std::array<WriteTicket, kMaxGroups> last_proposals_{};
-  // Finished transactions, by decision shard. The next tick() tells each shard to delete their commit decisions.
+  // Finished transactions, by decision shard. The next tick() tells each shard to delete their
+  // commit decisions.
   std::map<GroupId, std::vector<TransactionId>> finished_transactions_;
   // When this node first saw each open transaction, or last tried to complete it.
   std::map<std::pair<GroupId, TransactionId>, std::uint64_t> transaction_seen_at_ms_;

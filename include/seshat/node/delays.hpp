@@ -27,12 +27,14 @@ namespace seshat {
 //   commit index        100        200        300      400
 //   applied                          └─ 230               so the node is 100 ms behind
 //
-// When a node finds a leader again, it notes the commit index. The lag is unknown until the node has applied that index.
+// When a node finds a leader again, it notes the commit index. The lag is unknown until the node
+// has applied that index.
 class ApplyLag {
  public:
   static constexpr std::uint64_t kUnknownLagMs = std::numeric_limits<std::uint64_t>::max();
 
-  // Samples the log's progress; call it every tick. `commit_index` is the highest known commit index.
+  // Samples the log's progress; call it every tick. `commit_index` is the highest known commit
+  // index.
   void record_sample(std::uint64_t now_ms, bool has_leader, Index commit_index, Index applied) {
     if (!has_leader) {
       samples_.clear();
@@ -229,7 +231,9 @@ class BatchingPolicy {
     average_round_time_ += (now - timed_round_->started_at - average_round_time_) / 8;
     timed_round_.reset();
   }
-  // Ends the wait for a batch, and starts timing its replication. Also lowers `expected_writes_` gradually towards the number of uncommitted writes. Otherwise later batches would keep waiting for clients that have disconnected.
+  // Ends the wait for a batch, and starts timing its replication. Also lowers `expected_writes_`
+  // gradually towards the number of uncommitted writes. Otherwise later batches would keep waiting
+  // for clients that have disconnected.
   void begin_replication_round(const LogIndexes& log, Clock::time_point now) {
     const std::uint64_t unanswered = log.last - log.committed;
     expected_writes_ -= (expected_writes_ - unanswered + 7) / 8;

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/divergence_detector.hpp - checks whether the data of this node differs from that of others.
+// seshat/node/divergence_detector.hpp - checks whether the data of this node differs from that of
+// others.
 //
 //   this node's digests ─────┐
 //   reports of other nodes ──┴──> compare_digests() ──> confirm, warn, or stop this node

@@ -5,7 +5,9 @@
 //   GroupKind::kData     Shard           node/shard.hpp
 //   GroupKind::kSql      SqlGroup        node/sql_group.hpp
 //
-// To add a kind, derive from Group and add a case to Node::make_group(). The leader of the system group adds the new group to the shard map (Placement::desired_shard_map). Every node then opens the group.
+// To add a kind, derive from Group and add a case to Node::make_group(). The leader of the system
+// group adds the new group to the shard map (Placement::desired_shard_map). Every node then opens
+// the group.
 //
 // Threads: the event loop only.
 #ifndef SESHAT_NODE_GROUP_HPP
@@ -37,7 +39,8 @@ class Group {
   Group& operator=(const Group&) = delete;
   virtual ~Group() = default;
 
-  // Returns the group's state machine. The node first restores the state machine from storage. It then calls start(), before any other function of the group.
+  // Returns the group's state machine. The node first restores the state machine from storage. It
+  // then calls start(), before any other function of the group.
   [[nodiscard]] virtual StateMachine& state_machine() = 0;
   virtual void start(StartOptions options) {
     replica_ = std::make_unique<Replica>(options.id, options.config, std::move(options.restored),

@@ -60,7 +60,8 @@ class Groups final : public LogStore {
   }
 
   // ---- the event loop
-  // Tells all groups to expect a slow disk if an entry has changed many rows. Otherwise they could mistake the busy disk for a stalled one.
+  // Tells all groups to expect a slow disk if an entry has changed many rows. Otherwise they could
+  // mistake the busy disk for a stalled one.
   void extend_disk_timeouts() {
     for (const auto& shard : shards_) expect_busy_disk(shard->take_largest_change_bytes(), {});
   }
@@ -86,7 +87,8 @@ class Groups final : public LogStore {
     const bool holds_proposals = should_delay_proposals();
     for (Group* group : groups_) group->end_loop_iteration(holds_proposals);
   }
-  // Returns the time by which end_loop_iteration() must be called to send delayed proposals, if any.
+  // Returns the time by which end_loop_iteration() must be called to send delayed proposals, if
+  // any.
   [[nodiscard]] std::optional<BatchingPolicy::Clock::time_point> batch_deadline() const {
     return batching_policy_.deadline();
   }

@@ -1,7 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/inbox.hpp - passes storage and network events to the components of a node.
 //
-// Node::process_events() handles the events of each thread in order. Waking another thread is the largest cost of a small request. So a thread that has posted a batch of events runs one iteration of the event loop itself. It skips this if it is busy, or if another thread is running the loop (server/event_loop.hpp).
+// Node::process_events() handles the events of each thread in order. Waking another thread is the
+// largest cost of a small request. So a thread that has posted a batch of events runs one iteration
+// of the event loop itself. It skips this if it is busy, or if another thread is running the loop
+// (server/event_loop.hpp).
 //
 // Threads: any thread calls the public functions; the loop runs what they post.
 #ifndef SESHAT_NODE_INBOX_HPP
@@ -51,7 +54,8 @@ class Inbox final : public StoreEvents, public PeerEvents {
       environment_.groups.find(group)->on_state_changed();
     });
   }
-  // Processes the queued storage events. If `has_time` is set, runs the event loop on this thread. Otherwise wakes the loop's own thread.
+  // Processes the queued storage events. If `has_time` is set, runs the event loop on this thread.
+  // Otherwise wakes the loop's own thread.
   void on_batch_end(bool has_time) override {
     if (environment_.mailbox.claim_wake_up())
       has_time ? environment_.callbacks.run_loop() : environment_.callbacks.wake();

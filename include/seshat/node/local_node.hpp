@@ -4,7 +4,8 @@
 //   Server ──> LocalNode <── Node (node.hpp) ──> Raft groups, disk, peers
 //
 // The server includes this interface instead of node.hpp, so that each side compiles without the
-// other. The virtual calls cost little: the event loop makes them once or twice per iteration, not per request.
+// other. The virtual calls cost little: the event loop makes them once or twice per iteration, not
+// per request.
 //
 // Threads: the event loop only, unless a comment says otherwise.
 #ifndef SESHAT_NODE_LOCAL_NODE_HPP
@@ -76,7 +77,8 @@ class NodeView {
 // The interface through which the server and the event loop use this process's Node.
 class LocalNode {
  public:
-  // Callbacks that notify the event loop. The node calls one of them when process_events() has work.
+  // Callbacks that notify the event loop. The node calls one of them when process_events() has
+  // work.
   struct Callbacks {
     std::function<void()> wake;  // wakes the event loop from any thread; must not block
     // Called instead of wake() on a thread that can run an iteration of the event loop itself.
@@ -101,7 +103,8 @@ class LocalNode {
   virtual void end_loop_iteration() = 0;
   // Sets whether the machine is short of CPU time. If it is, writes are delayed to form batches.
   virtual void set_cpu_saturated(bool is_short) = 0;
-  // Returns the time by which end_loop_iteration() must be called to send delayed proposals, if any.
+  // Returns the time by which end_loop_iteration() must be called to send delayed proposals, if
+  // any.
   [[nodiscard]] virtual std::optional<std::chrono::steady_clock::time_point> batch_deadline()
       const = 0;
   // Ends the pauses of client requests that are no longer needed, for example because the log has
@@ -109,7 +112,8 @@ class LocalNode {
   // resume the requests.
   [[nodiscard]] virtual bool end_write_pause() = 0;
 
-  // Sets the handler for remote reads, which come from nodes that have no replica of a shard. Without a handler, these reads are refused. `reader` must outlive the node's requests.
+  // Sets the handler for remote reads, which come from nodes that have no replica of a shard.
+  // Without a handler, these reads are refused. `reader` must outlive the node's requests.
   virtual void set_remote_reader(RemoteReader* reader) = 0;
 
   // Returns the SQL group, or null if sql.enabled is off.

@@ -110,9 +110,9 @@ class LockQueue {
   };
   using Queue = std::list<QueuedOperation>;
 
-  // Returns whether the operation `next`, queued at `position`, can run (kAllowed), must wait (kWait)
-  // or must be retried from the start (kMoved). The prepare step of a two-phase commit never
-  // overtakes earlier operations that wait for the same locks.
+  // Returns whether the operation `next`, queued at `position`, can run (kAllowed), must wait
+  // (kWait) or must be retried from the start (kMoved). The prepare step of a two-phase commit
+  // never overtakes earlier operations that wait for the same locks.
   [[nodiscard]] ShardAccessState::Admission check_key_access(QueuedOperation& next,
                                                              Queue::iterator position) const {
     const ShardAccessState& guard = *access_state_.current();
@@ -147,7 +147,8 @@ class LockQueue {
                                : ShardAccessState::Admission::kAllowed;
   }
 
-  // Returns whether transaction `one` has priority over `other` in a lock conflict. The higher rank wins, then the lower id. Rank 0 never wins.
+  // Returns whether transaction `one` has priority over `other` in a lock conflict. The higher rank
+  // wins, then the lower id. Rank 0 never wins.
   [[nodiscard]] static bool has_higher_priority(const CommitStep& one, const CommitStep& other) {
     return one.rank != 0 && std::tie(one.rank, other.id) > std::tie(other.rank, one.id);
   }

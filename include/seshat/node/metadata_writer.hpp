@@ -56,7 +56,8 @@ class ClusterMetadataWriter {
     propose_record(OperationType::kSetMembership, codec::encode(*next));
   }
   // Bootstraps the SQL Raft group if the membership record names this node as the group's first
-  // voter. The record may be outdated if this node was started from an old copy of its disk. So the other members' SQL logs must be empty, too. Call it every tick.
+  // voter. The record may be outdated if this node was started from an old copy of its disk. So the
+  // other members' SQL logs must be empty, too. Call it every tick.
   void maybe_bootstrap_sql_group() {
     if (sql_group_lacks_voters() &&
         membership_.record()->sql_founder == membership_.self().incarnation &&

@@ -62,8 +62,8 @@ struct NodeMetrics {
   MoveStatus moves;
   std::size_t prepared_transactions = 0;
   std::uint64_t keys_expired = 0;
-  std::uint64_t state_differences =
-      0;  // mismatches between replicas (node/divergence_detector.hpp)
+  // Mismatches between replicas (node/divergence_detector.hpp).
+  std::uint64_t state_differences = 0;
   // The round-trip times to each peer.
   std::map<NodeId, Histogram> round_trips;
   StoreStats store;

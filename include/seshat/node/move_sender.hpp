@@ -289,7 +289,9 @@ class MoveSender final : public MoveTask {
       set_keys_blocked(true);
     }
   }
-  // Returns whether the source shard may give up the moving keys now. The cluster may discard a shard that has no keys. So the source must keep its last keys while it stores two-phase commit decisions that other shards need.
+  // Returns whether the source shard may give up the moving keys now. The cluster may discard a
+  // shard that has no keys. So the source must keep its last keys while it stores two-phase commit
+  // decisions that other shards need.
   [[nodiscard]] bool can_source_release_keys() const {
     return store_.access_state(plan_.from).current()->committed.empty() ||
            !(store_.routing().find_group(plan_.from)->keys() - plan_.keys).empty();
@@ -363,7 +365,9 @@ class MoveSender final : public MoveTask {
                            {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = plan_.keys});
   }
 
-  // Reads the next batch of rows from a snapshot of the source shard. Changes that were already sent are older than this snapshot, and the changes sent next are at least as new. So the target shard gets the versions of each row in order.
+  // Reads the next batch of rows from a snapshot of the source shard. Changes that were already
+  // sent are older than this snapshot, and the changes sent next are at least as new. So the target
+  // shard gets the versions of each row in order.
   void read_next_rows() {
     report_.percent = row_scanner_.progress_percent();
     has_queued_changed_rows_ = false;
@@ -372,7 +376,9 @@ class MoveSender final : public MoveTask {
              row_scanner_.read_garbage_rows(map, pending_rows_, garbage_rows_);
     });
   }
-  // Adds the changed rows to `pending_rows_`, and then the garbage rows. A garbage row tells the target to delete pages of a collection. The target finds these pages by following their links, so it needs their final contents first.
+  // Adds the changed rows to `pending_rows_`, and then the garbage rows. A garbage row tells the
+  // target to delete pages of a collection. The target finds these pages by following their links,
+  // so it needs their final contents first.
   void queue_changed_rows() {
     has_queued_changed_rows_ = true;
     ChangeRecorder::Changes changes = change_recorder_.take_changes();

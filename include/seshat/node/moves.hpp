@@ -79,11 +79,12 @@ class MoveFinisher final : public MoveTask {
 };
 
 // Cleans up a shard after keys have moved to another shard. Once no node needs the shard's old copy
-// of those keys, this task lets the shard delete it. If the shard has missed the cancellation of a move, this task repeats the cancellation.
+// of those keys, this task lets the shard delete it. If the shard has missed the cancellation of a
+// move, this task repeats the cancellation.
 class OldRowsReleaser final : public MoveTask {
  public:
-  // Creates the task. `are_old_rows_needed(target)` must return whether some node still lacks the moved keys
-  // in shard `target`.
+  // Creates the task. `are_old_rows_needed(target)` must return whether some node still lacks the
+  // moved keys in shard `target`.
   OldRowsReleaser(const Environment& environment, GroupId shard, const Ownership& own,
                   std::function<bool(GroupId)> are_old_rows_needed)
       : MoveTask(environment, own.move),
@@ -399,7 +400,8 @@ class MoveRunner final : private MoveHost {
   std::shared_ptr<MoveSender> sender_;
   // The task that tells the source and target shards whether the move has succeeded.
   std::shared_ptr<MoveFinisher> finisher_;
-  // Does the work of `finisher_` on a node that does not lead the system group. It exists only while the source or target shard waits for the move's result.
+  // Does the work of `finisher_` on a node that does not lead the system group. It exists only
+  // while the source or target shard waits for the move's result.
   std::shared_ptr<MoveFinisher> fallback_finisher_;
   // For each shard, the task that deletes the rows of keys that the shard does not own.
   std::map<GroupId, std::shared_ptr<UnownedRowsPurger>> purgers_;

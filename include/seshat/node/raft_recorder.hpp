@@ -77,7 +77,8 @@ struct AnsweredRequest {
 struct PeerRoundTrip {
   NodeId id;
   std::uint64_t sent_us = 0;
-  // When the peer's reply arrived. For a write, a reply counts only once the entry is on the peer's disk.
+  // When the peer's reply arrived. For a write, a reply counts only once the entry is on the peer's
+  // disk.
   std::uint64_t answered_us = 0;
   // How long the peer took to sync the entries and to reply, by its own clock. Both durations are 0
   // if the peer runs an older release that does not report them.
@@ -283,12 +284,14 @@ class RaftRecorder final : public RaftListener {
   using Clock = std::function<std::chrono::steady_clock::time_point()>;
   RaftRecorder(Clock clock, NodeId self) : clock_(std::move(clock)), self_(self) {}
 
-  // Starts recording Raft events. Recording stops once stop_recording() has been called for each start_recording().
+  // Starts recording Raft events. Recording stops once stop_recording() has been called for each
+  // start_recording().
   void start_recording() {
     ++active_recordings_;
     update_is_listening();
   }
-  // Undoes one start_recording(). The last call stops the recording and discards the recorded events.
+  // Undoes one start_recording(). The last call stops the recording and discards the recorded
+  // events.
   void stop_recording();
   // Returns when the log entry `index` was proposed, replicated and applied. Ignores events before
   // `since_us`, which may belong to an overwritten entry with the same index.
@@ -302,8 +305,8 @@ class RaftRecorder final : public RaftListener {
                                                          const RequestTimes& times) const {
     return seshat::build_trace_steps(request, self_, times);
   }
-  // Discards the recorded steps of a request. Call it for each id from new_trace_id(), after the last
-  // event of the request.
+  // Discards the recorded steps of a request. Call it for each id from new_trace_id(), after the
+  // last event of the request.
   void discard_trace(std::uint64_t id) { traced_requests_.erase(id); }
 
   // ---- Other listeners

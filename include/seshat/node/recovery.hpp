@@ -102,8 +102,8 @@ namespace recovery_detail {
 }
 
 // Plans the recovery of the SQL group. The group's Raft log is kept if this node's PostgreSQL
-// database can continue from that log without help from another node. Otherwise a new log begins, as after a
-// restore.
+// database can continue from that log without help from another node. Otherwise a new log begins,
+// as after a restore.
 [[nodiscard]] inline Result<void> plan_sql_recovery(const SurvivingNode& survivor, GroupId id,
                                                     ClusterMembership& record, RecoveryPlan& plan) {
   const bool had_database = std::exchange(record.sql_founder, 0) != 0 || record.has_restored_sql;
@@ -142,7 +142,8 @@ namespace recovery_detail {
   return {};
 }
 
-// Plans to make this node the group's only voter. All entries in the node's log then become committed.
+// Plans to make this node the group's only voter. All entries in the node's log then become
+// committed.
 inline void plan_sole_voter(GroupId id, const SurvivingNode::Group& group, RecoveryPlan& plan) {
   const raft::Configuration alone{{plan.identity.id}, {}, {}};
   const Term term{group.log.hard_state.term.value + 1};

@@ -123,7 +123,9 @@ class Shard final : public Group {
   }
   // The longest time that a client's SCAN iteration is assumed to take.
   static constexpr std::uint64_t kMaxScanDurationMs = 15 * 60'000ULL;
-  // Returns whether this node may have led the shard in the last `ms` milliseconds. A client's SCAN may outlast the leadership. So `ms` is raised to at least kMaxScanDurationMs, unless the shard had no writes before this node stepped down. See ReplicatedStore::was_master_within.
+  // Returns whether this node may have led the shard in the last `ms` milliseconds. A client's SCAN
+  // may outlast the leadership. So `ms` is raised to at least kMaxScanDurationMs, unless the shard
+  // had no writes before this node stepped down. See ReplicatedStore::was_master_within.
   [[nodiscard]] bool has_led_within(std::uint64_t ms) const {
     const std::uint64_t ago_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
     // A restarted node does not know whether it was the leader, so it assumes so for a minute.
@@ -154,7 +156,8 @@ class Shard final : public Group {
   }
   // Returns the work of all entries applied since startup, in the unit of max_steps_per_write.
   [[nodiscard]] std::uint64_t total_work_steps() const { return state_machine_.total_work_steps(); }
-  // Starts to collect ready keys: keys that gain elements, and so may unblock a client (BLPOP). Returns false if the log entries that are being applied right now will be missed.
+  // Starts to collect ready keys: keys that gain elements, and so may unblock a client (BLPOP).
+  // Returns false if the log entries that are being applied right now will be missed.
   [[nodiscard]] bool start_tracking_ready_keys() {
     return state_machine_.ready_key_reports().enable_reporting();
   }
@@ -172,8 +175,8 @@ class Shard final : public Group {
   [[nodiscard]] ChangedUsers take_changed_users() {
     return state_machine_.user_changes().take_changes();
   }
-  // Returns the storage number of each Redis database. RocksDB keys contain this number instead of the
-  // index that SELECT uses.
+  // Returns the storage number of each Redis database. RocksDB keys contain this number instead of
+  // the index that SELECT uses.
   [[nodiscard]] const DatabaseStorageNumbers& database_numbers() const {
     return state_machine_.database_numbers();
   }
@@ -185,9 +188,9 @@ class Shard final : public Group {
     writes_paused_ = true;
     return true;
   }
-  // Resumes the writes that pause_if_log_full() has paused, if the log has room again. Returns whether
-  // they resumed. A quarter of the log's memory must be free, so that the next write does not pause
-  // them again.
+  // Resumes the writes that pause_if_log_full() has paused, if the log has room again. Returns
+  // whether they resumed. A quarter of the log's memory must be free, so that the next write does
+  // not pause them again.
   [[nodiscard]] bool end_write_pause() {
     if (!writes_paused_) return false;
     writes_paused_ = raft().is_leader() &&
@@ -225,8 +228,8 @@ class Shard final : public Group {
   static constexpr std::uint64_t kMaxLagMs = 1000;
   static constexpr std::uint64_t kMaxStaleCacheMs = 2000;
 
-  // Passes key events to Environment::on_key_events. It skips the events of entries that were already in
-  // the log at startup, because the node may have published them before it restarted.
+  // Passes key events to Environment::on_key_events. It skips the events of entries that were
+  // already in the log at startup, because the node may have published them before it restarted.
   void publish_key_events(const std::vector<KeyEvent>& events) const {
     const auto first = std::ranges::upper_bound(events, last_restored_index_, {}, &KeyEvent::index);
     environment_.on_key_events(id_, {first, events.end()});

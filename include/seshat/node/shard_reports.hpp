@@ -117,8 +117,8 @@ class ShardChangeNotifier final : public KeyChangeReports {
   void receive_report(std::string_view body);
   // Records which reports the node `from` requests in its status.
   void update_listeners(NodeId from, const NodeStatus& status);
-  // Handles a change of the shard's replicas or leader. Call it when Placement::refresh_shard_states() has
-  // returned `id`.
+  // Handles a change of the shard's replicas or leader. Call it when
+  // Placement::refresh_shard_states() has returned `id`.
   void on_placement_changed(GroupId id) {
     ShardState& group = state_of(id);
     const std::uint64_t number = placement_.replica_generation(id);

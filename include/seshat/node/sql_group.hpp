@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/sql_group.hpp - the Raft group for SQL on one node. It implements sql/group.hpp.
 //
-// Every node with sql.enabled is a member. SQL may be enabled long after a cluster was created, so the group has no initial members. The system group names one node to bootstrap it as the only voter. ClusterChanges then adds the other nodes.
+// Every node with sql.enabled is a member. SQL may be enabled long after a cluster was created, so
+// the group has no initial members. The system group names one node to bootstrap it as the only
+// voter. ClusterChanges then adds the other nodes.
 //
 // Threads: the event loop only; any thread may call the functions of sql::Group.
 // Needs:   cluster/replica.hpp, node/sql_machine.hpp. The simulator for SQL uses it, too.
@@ -69,12 +71,13 @@ class SqlGroup final : public Group, public sql::Group {
 
   // ---- the event loop
   void tick() override;
-  // Copies the cluster's state into the sql::GroupView that other threads read. `roles` lists the voters
-  // and learners of the cluster. Call it every tick, even before start().
+  // Copies the cluster's state into the sql::GroupView that other threads read. `roles` lists the
+  // voters and learners of the cluster. Call it every tick, even before start().
   void update_cluster_view(const raft::Configuration& roles,
                            const std::optional<ClusterMembership>& record, bool disk_low);
-  // Lets the Raft replica do its pending work, and updates the sql::GroupView that other threads read.
-  // Sending a vote or a leadership transfer gives up this node's lease, so the view is also updated before any message is sent.
+  // Lets the Raft replica do its pending work, and updates the sql::GroupView that other threads
+  // read. Sending a vote or a leadership transfer gives up this node's lease, so the view is also
+  // updated before any message is sent.
   void end_loop_iteration(bool /*holds_proposals*/) override {
     if (lease_was_used_.exchange(false)) (void)replica_->can_read_now({});  // keeps the lease alive
     publish_view();
@@ -153,7 +156,8 @@ class SqlGroup final : public Group, public sql::Group {
       replica_->read({}, waiters_.add([done](const Outcome* read) { done(read != nullptr); }));
     });
   }
-  // Queues `done` until the committed entries are replicated; see sql::Group::await_replica_majority().
+  // Queues `done` until the committed entries are replicated; see
+  // sql::Group::await_replica_majority().
   void await_replica_majority(Term term, std::function<void()> done) override {
     constexpr std::size_t kMaxReplicationWaiters = 1024;
     const std::lock_guard lock(mutex_);
@@ -280,8 +284,9 @@ inline void SqlGroup::update_cluster_view(const raft::Configuration& roles,
   if (environment_.clock.now_ms() >= leader_transfer_deadline_ms_) view_.transfer_target.reset();
 }
 
-// Runs each callback of await_replica_majority() once a majority of the voters has the awaited log entries. Only voters with a PostgreSQL database count. This node counts regardless of its Raft log, because the PostgreSQL
-// primary syncs its WAL before sending it.
+// Runs each callback of await_replica_majority() once a majority of the voters has the awaited log
+// entries. Only voters with a PostgreSQL database count. This node counts regardless of its Raft
+// log, because the PostgreSQL primary syncs its WAL before sending it.
 inline void SqlGroup::notify_replication_waiters() {
   std::unique_lock lock(mutex_);
   if (replication_waiters_.empty() || !raft().is_leader()) return;

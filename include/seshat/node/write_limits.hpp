@@ -70,7 +70,8 @@ class WriteLimits {
   void attach_resource_limits(Operation& operation) const {
     if (is_set_or_delete(operation.type)) return;
     const std::uint64_t steps = limits_.max_steps_per_write;
-    // Release 1.0 relies on the CPU limit (max_steps) to bound the memory that an entry uses. So at cluster version 1.0, replace a very high limit with the default.
+    // Release 1.0 relies on the CPU limit (max_steps) to bound the memory that an entry uses. So at
+    // cluster version 1.0, replace a very high limit with the default.
     const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
     operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;

@@ -62,7 +62,10 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
 
   explicit AddressBook(Resolver resolver = resolve_host) : resolver_(std::move(resolver)) {}
 
-  // Returns the IP addresses to try for `addr`, and refreshes the DNS lookup. The result is empty if no address is known yet. `source` is the IP address from which that node has connected to this node. Since `source` may belong to a proxy, it is tried only after every second failure, or if no other address is known.
+  // Returns the IP addresses to try for `addr`, and refreshes the DNS lookup. The result is empty
+  // if no address is known yet. `source` is the IP address from which that node has connected to
+  // this node. Since `source` may belong to a proxy, it is tried only after every second failure,
+  // or if no other address is known.
   [[nodiscard]] IpAddresses candidate_ips(const std::string& addr, const std::string& source = {}) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];

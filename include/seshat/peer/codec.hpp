@@ -2,8 +2,9 @@
 // seshat/peer/codec.hpp - encodes and decodes the messages between nodes: frames, calls and
 // snapshots.
 //
-// It works like format/codec.hpp, which encodes the records within these messages. Input is untrusted: malformed
-// bytes give an error, and no length is trusted. All encode() functions append to `out`.
+// It works like format/codec.hpp, which encodes the records within these messages. Input is
+// untrusted: malformed bytes give an error, and no length is trusted. All encode() functions append
+// to `out`.
 //
 // Threads: any. Needs: format/codec.hpp.
 #ifndef SESHAT_PEER_CODEC_HPP
@@ -86,7 +87,8 @@ struct MessageScalars {
   bool asks_for_times = false;  // the leader requests held_us and sync_us, for tracing
   std::uint32_t held_us = 0;    // how long the follower took to reply
   std::uint32_t sync_us = 0;    // how long the follower's disk sync took
-  // After losing entries, a follower must reach this index to count towards commits again. It is 0 if nothing was lost.
+  // After losing entries, a follower must reach this index to count towards commits again. It is 0
+  // if nothing was lost.
   Index catch_up_index;
   bool is_empty = false;  // the follower has no data and needs a snapshot
 };

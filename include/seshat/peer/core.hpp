@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/core.hpp - the state that all streams and calls of a node share.
 //
-// Streams and calls use gRPC's generic API with the encoding of peer/codec.hpp, and no generated code. gRPC uses each call object (peer/reactor.hpp) until the object's on_done() runs. NetworkCore keeps the object alive until then, and outlives all such objects.
+// Streams and calls use gRPC's generic API with the encoding of peer/codec.hpp, and no generated
+// code. gRPC uses each call object (peer/reactor.hpp) until the object's on_done() runs.
+// NetworkCore keeps the object alive until then, and outlives all such objects.
 //
 // Threads: see peer.hpp. Needs: peer/link.hpp, peer/reactor.hpp; libgrpc++.
 #ifndef SESHAT_PEER_CORE_HPP
@@ -178,8 +180,8 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   // A counter that grows whenever `peers` is replaced, so that streams know when to look up their
   // Peer again.
   std::atomic<std::uint64_t> peers_version = 1;
-  // The gRPC completion queue, which the Listener creates. The queue outlives the GrpcNetwork if gRPC
-  // can't release a call.
+  // The gRPC completion queue, which the Listener creates. The queue outlives the GrpcNetwork if
+  // gRPC can't release a call.
   std::shared_ptr<CallbackQueue> callback_queue;
   // The gRPC server, which incoming calls use until they end. It must be destroyed before the
   // completion queue.
@@ -236,7 +238,8 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
     should_wake_timer = true;
     state_changed.notify_all();
   }
-  // Keeps an outgoing stream or call alive until unregister_stream(). Returns false during shutdown.
+  // Keeps an outgoing stream or call alive until unregister_stream(). Returns false during
+  // shutdown.
   [[nodiscard]] bool register_outgoing(const std::shared_ptr<OutgoingRpc>& call);
   // Erases a finished stream from its map. This may destroy the stream, so call this function only
   // after gRPC has released the stream.
@@ -277,21 +280,24 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
     if (dropped != 0) log_peer_fault("dropped messages that are not this peer's to us", from, "");
   }
 
-  // Returns the streams in a map such as `outgoing_rpcs` or `incoming_streams`, copied under the lock.
+  // Returns the streams in a map such as `outgoing_rpcs` or `incoming_streams`, copied under the
+  // lock.
   template <class Stream>
   std::vector<std::shared_ptr<Stream>> list_streams(
       const std::map<Stream*, std::shared_ptr<Stream>>& kept);
   // Calls `notify` with the PeerEvents handler and the logger. Does nothing during shutdown.
   template <class Notify>
   void notify_event_handler(Notify notify);
-  // Calls work(), which reports the result of a call or snapshot transfer. Unlike notify_event_handler(),
-  // it also runs during shutdown, and shutdown waits for it.
+  // Calls work(), which reports the result of a call or snapshot transfer. Unlike
+  // notify_event_handler(), it also runs during shutdown, and shutdown waits for it.
   template <class Work>
   void run_completion_callback(Work work);
   [[nodiscard]] bool is_stopping() const { return is_stopping_; }
-  // Begins the shutdown: disables notify_event_handler(), and waits for the callbacks that are running.
+  // Begins the shutdown: disables notify_event_handler(), and waits for the callbacks that are
+  // running.
   void stop_notifying();
-  // Waits until no notify_event_handler() or run_completion_callback() is running. Call stop_notifying() first.
+  // Waits until no notify_event_handler() or run_completion_callback() is running. Call
+  // stop_notifying() first.
   void wait_for_notifications() {
     std::unique_lock lock(mutex);
     state_changed.wait(lock, [&] { return running_notifications_ == 0; });
@@ -310,7 +316,8 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   PeerEvents& events_;
   const Logger logger_;
   std::atomic<bool> is_stopping_ = false;
-  // The number of notify_event_handler() and run_completion_callback() calls in progress. Shutdown waits for them.
+  // The number of notify_event_handler() and run_completion_callback() calls in progress. Shutdown
+  // waits for them.
   std::atomic<int> running_notifications_ = 0;
 };
 

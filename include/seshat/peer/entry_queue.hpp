@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/entry_queue.hpp - the send queue of AppendEntries messages for one peer.
 //
-// Consecutive messages of a group are merged while they wait, so small messages do not fill the queue. Messages are split again to fit a frame, so a large one does not block a slow link. The entries
-// of a group keep their order, and the groups take turns.
+// Consecutive messages of a group are merged while they wait, so small messages do not fill the
+// queue. Messages are split again to fit a frame, so a large one does not block a slow link. The
+// entries of a group keep their order, and the groups take turns.
 //
 // Threads: none inside.
 #ifndef SESHAT_PEER_ENTRY_QUEUE_HPP

@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/incoming.hpp - how incoming streams end; shared by peer streams and snapshots.
 //
-// gRPC requires exactly one call of Finish. No write may be in progress then, and no other call may follow. So a thread pins the stream before it calls gRPC, and unpins it afterwards. Once the stream is ending, the thread that removes the last pin calls Finish.
+// gRPC requires exactly one call of Finish. No write may be in progress then, and no other call may
+// follow. So a thread pins the stream before it calls gRPC, and unpins it afterwards. Once the
+// stream is ending, the thread that removes the last pin calls Finish.
 //
 // Threads: see peer.hpp. Needs: peer/core.hpp; libgrpc++.
 #ifndef SESHAT_PEER_INCOMING_HPP

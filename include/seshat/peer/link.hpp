@@ -52,9 +52,11 @@ namespace seshat::peer_detail {
 //   Frame{ AppendEntries without its entry's data, body_size_bytes }
 //   Frame{ piece }  Frame{ heartbeat }  Frame{ piece }  ...  ──> the complete AppendEntries
 //
-// PeerLink takes the value out of a message and sends it as pieces; FrameAssembler reassembles them. A frame that announces a large value contains one message and nothing else.
+// PeerLink takes the value out of a message and sends it as pieces; FrameAssembler reassembles
+// them. A frame that announces a large value contains one message and nothing else.
 //
-// Input is untrusted. The stream ends if a value is too large, if its message can't carry a value, or if a piece arrives unannounced.
+// Input is untrusted. The stream ends if a value is too large, if its message can't carry a value,
+// or if a piece arrives unannounced.
 
 // Returns the data of the only entry in `message`, which can be sent in pieces. Returns null unless
 // the message has exactly one entry.
@@ -93,7 +95,9 @@ class FrameAssembler {
   explicit FrameAssembler(std::size_t max_body_size_bytes)
       : max_value_size_bytes_(max_body_size_bytes) {}
 
-  // Processes a received frame. Returns an ordinary frame unchanged. While the pieces of a large value arrive, returns nullopt. After the last piece, returns the frame that announced the value, with the whole value attached.
+  // Processes a received frame. Returns an ordinary frame unchanged. While the pieces of a large
+  // value arrive, returns nullopt. After the last piece, returns the frame that announced the
+  // value, with the whole value attached.
   [[nodiscard]] Result<std::optional<Frame>> add_frame(Frame frame);
 
  private:
@@ -192,9 +196,9 @@ struct PeerOptions {
 };
 
 // The callbacks through which the network reports to its node. They run on network threads and on
-// the thread that calls flush(), at any time from GrpcNetwork::start() until ~GrpcNetwork() returns. Calls for
-// one stream come one at a time; calls for different streams may be concurrent. Implementations
-// pass the event to their own thread and return.
+// the thread that calls flush(), at any time from GrpcNetwork::start() until ~GrpcNetwork()
+// returns. Calls for one stream come one at a time; calls for different streams may be concurrent.
+// Implementations pass the event to their own thread and return.
 class PeerEvents {
  public:
   // Called when a node opens a stream. Call `answer` once, on any thread, within rpc_timeout_ms. A
@@ -227,9 +231,9 @@ class PeerEvents {
   // sender (message.from) and term. It must call `answer` once, on any thread, within
   // rpc_timeout_ms. If the connection breaks, the sender makes a new offer; answer with the same
   // SnapshotWriter to resume. Only one stream uses a writer at a time. The transfer ends with
-  // on_snapshot_received(), on_snapshot_interrupted() or on_snapshot_write_failed(). None of them is called if
-  // a newer stream takes over the writer, if the stream ends before the answer, or if the network
-  // shuts down.
+  // on_snapshot_received(), on_snapshot_interrupted() or on_snapshot_write_failed(). None of them
+  // is called if a newer stream takes over the writer, if the stream ends before the answer, or if
+  // the network shuts down.
   virtual void on_snapshot_offer(SnapshotOffer offer,
                                  std::function<void(SnapshotOfferDecision)> answer) = 0;
   // Called when all rows of a snapshot have arrived and the writer's finish() has succeeded. The
@@ -335,7 +339,8 @@ class PeerLink {
   }
   // Returns a frame for the heartbeat connection. It has a duplicate of the newest urgent message
   // (heartbeat, vote or reply) of each group and type, and the node's status if that has changed.
-  // Returns nullopt if there is nothing to send, or within kMinDuplicateIntervalMs of the previous frame.
+  // Returns nullopt if there is nothing to send, or within kMinDuplicateIntervalMs of the previous
+  // frame.
   [[nodiscard]] std::optional<Frame> take_urgent_duplicates(std::uint64_t now_ms);
 
   // ---- the dialing schedule
@@ -658,8 +663,8 @@ inline Frame PeerLink::take_small_messages(std::size_t& size_bytes, bool is_only
   return frame;
 }
 
-// Returns a frame with the next large message, without its value. The value moves to large_value_, to be
-// sent in pieces.
+// Returns a frame with the next large message, without its value. The value moves to large_value_,
+// to be sent in pieces.
 inline Frame PeerLink::begin_large_value() {
   Frame frame;
   do {

@@ -113,7 +113,8 @@ class IncomingPeerStream final : public IncomingStream,
     const std::lock_guard lock(outgoing_peer_->mutex);
     outgoing_peer_->link.on_frame_received();
   }
-  // Returns whether this node has recently acknowledged the peer's frames on its outgoing stream. If so, this incoming stream need not send a keepalive.
+  // Returns whether this node has recently acknowledged the peer's frames on its outgoing stream.
+  // If so, this incoming stream need not send a keepalive.
   [[nodiscard]] bool is_receipt_confirmed() {
     NodeId from;
     {
@@ -127,8 +128,8 @@ class IncomingPeerStream final : public IncomingStream,
   // Sends the handshake reply, which accepts or refuses the stream.
   void send_hello_reply(HelloReply reply);
   void register_accepted_stream();
-  // Writes `frame`. The caller must have incremented pin_count_ and set is_writing_; on_written() undoes
-  // both.
+  // Writes `frame`. The caller must have incremented pin_count_ and set is_writing_; on_written()
+  // undoes both.
   void send_frame(const Frame& frame) {
     write_buffer_ = to_grpc_buffer(encode_message(frame));
     write(write_buffer_);
@@ -260,7 +261,8 @@ inline std::optional<std::string> IncomingPeerStream::receive_hello(Frame frame)
     peer_ = frame.hello->node_id;
     incarnation_ = frame.hello->incarnation;
   }
-  // Refuse a Hello that is meant for another node: accepting it would replace the sender's existing stream to this node.
+  // Refuse a Hello that is meant for another node: accepting it would replace the sender's existing
+  // stream to this node.
   if (const NodeId to = frame.hello->to; to != NodeId{} && to != core_->options.self) {
     send_hello_reply({false, "it is meant for node " + std::to_string(to.value), {}});
     return std::nullopt;
@@ -394,7 +396,8 @@ class Listener final {
  public:
   explicit Listener(std::shared_ptr<NetworkCore> core) : core_(std::move(core)) {}
 
-  // Starts to listen, and creates NetworkCore::callback_queue. An error says why the address can't be used.
+  // Starts to listen, and creates NetworkCore::callback_queue. An error says why the address can't
+  // be used.
   [[nodiscard]] Result<void> start();
   // Ends all streams and connections, and returns when no new ones can arrive. Callbacks may still
   // run afterwards, but they use only the shared NetworkCore, not this Listener.
@@ -409,7 +412,8 @@ class Listener final {
 
   void build_server();
   void start_accepting_connections();
-  // Asks gRPC for the next incoming RPC. CallbackQueue::register_call() must run first. The matching unregister_call() runs when that RPC ends.
+  // Asks gRPC for the next incoming RPC. CallbackQueue::register_call() must run first. The
+  // matching unregister_call() runs when that RPC ends.
   void accept_next_call() {
     next_call_ = std::make_unique<ServerCall>([this](bool ok) { dispatch_call(ok); });
     grpc::ServerCompletionQueue* queue = core_->callback_queue->completion_queue();

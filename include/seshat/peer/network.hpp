@@ -43,15 +43,16 @@ class Network : public Transport, public SnapshotTransport {
   // Replaces the set of nodes to dial, and their addresses; this node itself is ignored. New peers
   // are dialed at once. Streams to and from removed peers end, and on_peer_down follows for each
   // that was up. A peer with a new address is dialed there after its old stream has ended, and its
-  // counters restart. The set does not restrict which nodes may connect; only on_hello decides that.
+  // counters restart. The set does not restrict which nodes may connect; only on_hello decides
+  // that.
   virtual void set_peers(const std::map<NodeId, std::string>& dial) = 0;
 
-  // Queues a forwarded request or reply; flush() sends it. Returns kDropped if the stream is down or
-  // its queue is full, and kTooLarge if the message exceeds the size limit. Queued messages may be
-  // lost when on_peer_down is called. Unlike Raft messages, they are not sent again.
+  // Queues a forwarded request or reply; flush() sends it. Returns kDropped if the stream is down
+  // or its queue is full, and kTooLarge if the message exceeds the size limit. Queued messages may
+  // be lost when on_peer_down is called. Unlike Raft messages, they are not sent again.
   virtual PeerLink::PushResult send_forwarded(NodeId to, Forwarded forwarded) = 0;
-  // Queues an encoded message, with the same results as send_forwarded(). Messages of one kind keep their
-  // order.
+  // Queues an encoded message, with the same results as send_forwarded(). Messages of one kind keep
+  // their order.
   virtual PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) = 0;
   // Sends an encoded message without waiting for flush(). Any thread may call it.
   virtual void send_now(NodeId to, EncodedMessage message) {

@@ -181,8 +181,9 @@ inline void PeerPort::adopt_connection(int listener, Acceptors::Socket& socket) 
   close_overdue_connections();
 }
 
-// Returns whether another connection can be accepted now. Once three quarters of `max_connections` are in use, closes an unauthenticated connection. Closing early keeps the kernel's accept queue short during
-// a flood.
+// Returns whether another connection can be accepted now. Once three quarters of `max_connections`
+// are in use, closes an unauthenticated connection. Closing early keeps the kernel's accept queue
+// short during a flood.
 inline bool PeerPort::make_room_for_connection() {
   const std::size_t limit = options_.max_connections;
   std::unique_lock lock(mutex_);

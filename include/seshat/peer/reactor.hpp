@@ -82,7 +82,9 @@ class CallbackQueue {
   // Schedules callback(ok) on the callback thread. The gRPC call that owns `callback` must have
   // called register_call(), and not yet unregister_call().
   void post(CompletionCallback& callback, bool ok);
-  // Registers a gRPC call, which keeps the queue open until the matching unregister_call(). Registration must precede the gRPC call's first operation. After close(), only a registered call may register another.
+  // Registers a gRPC call, which keeps the queue open until the matching unregister_call().
+  // Registration must precede the gRPC call's first operation. After close(), only a registered
+  // call may register another.
   void register_call() { active_calls_.fetch_add(1); }
   // Unregisters a gRPC call. After close(), unregistering the last one shuts the queue down.
   void unregister_call() {
@@ -117,7 +119,8 @@ class Reactor {
       : callback_queue_(std::move(callbacks)) {}
   virtual ~Reactor() = default;
 
-  // Adds a reference; each operation in progress holds one. The last release_ref() calls on_last_ref_released().
+  // Adds a reference; each operation in progress holds one. The last release_ref() calls
+  // on_last_ref_released().
   void add_ref() { ref_count_.fetch_add(1); }
   void release_ref() {
     if (ref_count_.fetch_sub(1) != 1) return;
@@ -201,8 +204,8 @@ class ClientStreamReactor : public StreamReactor {
  private:
   void on_last_ref_released() override { on_done(status_); }
 
-  // A mutex that shows ThreadSanitizer the order of consecutive reads. CompletionCallback::tag() does not
-  // suffice, because gRPC's first Read sets a flag in context_ after tag() has returned.
+  // A mutex that shows ThreadSanitizer the order of consecutive reads. CompletionCallback::tag()
+  // does not suffice, because gRPC's first Read sets a flag in context_ after tag() has returned.
   std::mutex read_order_mutex_;
   std::unique_ptr<grpc::GenericClientAsyncReaderWriter> call_;
   grpc::Status status_;

@@ -5,7 +5,9 @@
 //   frames ── Frame::sent_bytes, several times in a window ──> the peer
 //          <── Frame::delivered_bytes: the same number ───────┘
 //
-// Without a window, gRPC and the kernel would buffer megabytes, and no urgent message could overtake that data. With the window, the data waits in PeerLink, where groups and kinds of messages take turns. While the link has spare capacity, the window doubles with each round trip.
+// Without a window, gRPC and the kernel would buffer megabytes, and no urgent message could
+// overtake that data. With the window, the data waits in PeerLink, where groups and kinds of
+// messages take turns. While the link has spare capacity, the window doubles with each round trip.
 //
 // Threads: none inside. The caller passes the time, in milliseconds.
 #ifndef SESHAT_PEER_SEND_WINDOW_HPP

@@ -61,25 +61,26 @@ class Arena {
   // Allocates, resizes or frees a block, like a lua_Alloc. `old_size` is the size that was
   // requested for `block`. Returns null if there is no room. Shrinking a block never fails.
   [[nodiscard]] void* reallocate(void* block, std::size_t old_size, std::size_t size);
-  // Makes all later allocations start at kScriptRegionOffset. Returns false if the interpreter has already
-  // grown beyond it.
+  // Makes all later allocations start at kScriptRegionOffset. Returns false if the interpreter has
+  // already grown beyond it.
   [[nodiscard]] bool begin_script_region();
   [[nodiscard]] std::size_t used_bytes() const { return allocator_state().end; }
-  // Sets the memory limit. It covers the arena, plus the memory outside the arena that try_charge_external_bytes()
-  // counts.
+  // Sets the memory limit. It covers the arena, plus the memory outside the arena that
+  // try_charge_external_bytes() counts.
   void set_limit(std::size_t bytes) { limit_bytes_ = std::min(bytes, kMaxBytes); }
   [[nodiscard]] std::size_t limit_bytes() const { return limit_bytes_; }
-  // Counts memory that a script needs outside the arena, until release_external_bytes(). Returns false, and
-  // counts nothing, if there is no room.
+  // Counts memory that a script needs outside the arena, until release_external_bytes(). Returns
+  // false, and counts nothing, if there is no room.
   [[nodiscard]] bool try_charge_external_bytes(std::size_t bytes) {
     if (!has_room(bytes)) return false;
     external_bytes_ += bytes;
     return true;
   }
-  // Stops counting `bytes` of memory outside the arena, which try_charge_external_bytes() has counted.
+  // Stops counting `bytes` of memory outside the arena, which try_charge_external_bytes() has
+  // counted.
   void release_external_bytes(std::size_t bytes) { external_bytes_ -= bytes; }
-  // Returns the pages above kRetainedMemoryBytes to the operating system, if the last script has used any.
-  // Call restore() before the arena is used again.
+  // Returns the pages above kRetainedMemoryBytes to the operating system, if the last script has
+  // used any. Call restore() before the arena is used again.
   void release_excess_pages() {
     if (std::exchange(peak_bytes_, 0) <= kRetainedMemoryBytes) return;
     (void)madvise(base_ + kRetainedMemoryBytes, kMaxBytes - kRetainedMemoryBytes, MADV_DONTNEED);
@@ -99,13 +100,14 @@ class Arena {
  private:
   using Offset = std::uint32_t;  // distance from base_; 0: none
 
-  // The granularity of small blocks. Blocks up to kMaxSmallBlockBytes are carved out of chunks, and have one
-  // free list per size class. Larger blocks are multiples of kPageBytes, and share one free list that is
-  // sorted by address.
+  // The granularity of small blocks. Blocks up to kMaxSmallBlockBytes are carved out of chunks, and
+  // have one free list per size class. Larger blocks are multiples of kPageBytes, and share one
+  // free list that is sorted by address.
   static constexpr std::size_t kBlockGranularityBytes = 16;
   static constexpr std::size_t kLinearSizeClasses = 32;  // the size classes 16, 32, ... 512
   static constexpr std::size_t kMaxSmallBlockBytes = 32 << 10;
-  // The number of size classes: the linear ones, plus four for each doubling up to kMaxSmallBlockBytes.
+  // The number of size classes: the linear ones, plus four for each doubling up to
+  // kMaxSmallBlockBytes.
   static constexpr std::size_t kSizeClasses = kLinearSizeClasses + 4 * 6;
   static constexpr std::size_t kChunkBytes = 64 << 10;
   static constexpr std::size_t kPageBytes = 4096;
@@ -246,7 +248,8 @@ class Arena {
     *link = block;
   }
 
-  // Returns the offset at which the used memory ends. The free part of the last chunk does not count as used. save() copies the memory up to this offset.
+  // Returns the offset at which the used memory ends. The free part of the last chunk does not
+  // count as used. save() copies the memory up to this offset.
   [[nodiscard]] Offset script_region_end() const {
     return allocator_state().chunk_end == allocator_state().end ? allocator_state().chunk
                                                                 : allocator_state().end;

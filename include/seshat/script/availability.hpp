@@ -23,7 +23,8 @@ inline constexpr std::string_view kLuaUnavailableError =
     "build it with Lua";
 
 // Reserves address space for `count` threads that run scripts. Returns false if the system refuses.
-// A node that cannot run a committed script has to stop, so nodes call this at startup to fail early.
+// A node that cannot run a committed script has to stop, so nodes call this at startup to fail
+// early.
 [[nodiscard]] inline bool reserve_arenas([[maybe_unused]] std::size_t count) {
 #ifdef SESHAT_WITH_LUA
   return Arena::reserve(count);

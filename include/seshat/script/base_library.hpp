@@ -76,7 +76,8 @@ inline int tostring(lua_State* lua) {
 
 // ---- Errors -------------------------------------------------------------------------------------
 
-// Replaces a Redis error table at the top of the stack with its `err` text, so that pcall() returns a string.
+// Replaces a Redis error table at the top of the stack with its `err` text, so that pcall() returns
+// a string.
 inline void unwrap_error_table(lua_State* lua) {
   if (!lua_istable(lua, -1)) return;
   lua_pushliteral(lua, "err");
@@ -157,7 +158,10 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
 // Compiles `text` and pushes the function, or the error message. Returns a Lua status code. Call
 // rethrow_if_stopped() afterwards.
 //
-// The operators ^, % and / are replaced before Lua sees the source, even for a syntax check. Otherwise, Lua would evaluate constant expressions itself, with results that can differ between platforms. Equal constants are stored once, so even the addresses of later objects could differ between nodes.
+// The operators ^, % and / are replaced before Lua sees the source, even for a syntax check.
+// Otherwise, Lua would evaluate constant expressions itself, with results that can differ between
+// platforms. Equal constants are stored once, so even the addresses of later objects could differ
+// between nodes.
 //
 // The garbage collector stops until the text is compiled. Otherwise, Lua 5.1.5 may free the name of
 // the chunk too early.
@@ -224,8 +228,8 @@ inline std::uint64_t key_identity(lua_State* lua, int index) {
 }
 
 // Implements next(). A traversal of a large table is charged to the script's work limit when it
-// begins, for all slots at once. A call that does not continue a traversal is charged as a new traversal,
-// because a script could repeat a call that skips many empty slots.
+// begins, for all slots at once. A call that does not continue a traversal is charged as a new
+// traversal, because a script could repeat a call that skips many empty slots.
 inline int next(lua_State* lua) {
   constexpr std::size_t kMaxSmallTableSlots = 256;
   luaL_checktype(lua, 1, LUA_TTABLE);

@@ -157,7 +157,8 @@ class Interpreter {
     std::set<std::string, std::less<>> writing_functions = {};
   };
 
-  // Returns the key of `script` in the cache of compiled scripts. A script and a library get different keys, even if they have the same body.
+  // Returns the key of `script` in the cache of compiled scripts. A script and a library get
+  // different keys, even if they have the same body.
   [[nodiscard]] std::string cache_key(const Script& script) const {
     return std::string{static_cast<char>(runtime_.version), script.function ? 'l' : 's'}.append(
         script.sha1);
@@ -170,8 +171,8 @@ class Interpreter {
   [[nodiscard]] Arena::Image create_initial_image();
   void collect_garbage();
   // Compiles a script or library, or restores it from the cache, and leaves its functions in Lua's
-  // registry. The returned pointer is valid until compile_or_restore() is called again. On failure, appends an
-  // error to `reply` and returns null.
+  // registry. The returned pointer is valid until compile_or_restore() is called again. On failure,
+  // appends an error to `reply` and returns null.
   [[nodiscard]] const Library* compile_or_restore(const Script& script, bool is_urgent,
                                                   resp::Writer& reply);
   [[nodiscard]] bool compile_body(const Script& script, std::int64_t steps, resp::Writer& reply);
@@ -185,7 +186,8 @@ class Interpreter {
   // again for each run; a library with a larger image is refused.
   static constexpr std::size_t kMaxImageBytes = 2 << 20;
   static constexpr std::size_t kMaxScriptCacheBytes = 16 << 20;  // total size of all cached images
-  // The memory limit while compiling. It does not depend on Limits. One node may have cached a script under earlier Limits while another compiles it now, and both must get the same result.
+  // The memory limit while compiling. It does not depend on Limits. One node may have cached a
+  // script under earlier Limits while another compiles it now, and both must get the same result.
   static constexpr std::size_t kCompileMemoryBytes = 16 << 20;
   static constexpr std::int64_t kMaxCompileSteps = 10'000'000;
   // The lower step limit for compiling on a thread that must return quickly.
@@ -231,7 +233,8 @@ inline int raise_unknown_global(lua_State* lua) {
 
 // Disables weak tables by making Lua ignore "__mode" in metatables. Lua recognizes that field by
 // the address of its interned string. This function changes the first character of the interned
-// string, so a script's "__mode" becomes a separate string with no special meaning. The changed string keeps its old hash. Its new content hashes to another bucket, so no lookup can find it.
+// string, so a script's "__mode" becomes a separate string with no special meaning. The changed
+// string keeps its old hash. Its new content hashes to another bucket, so no lookup can find it.
 inline void disable_weak_tables(lua_State* lua) {
   lua_pushliteral(lua, "__mode");
   const_cast<char*>(lua_tostring(lua, -1))[0] ^= 1;  // NOLINT: it is in our arena
@@ -520,8 +523,8 @@ inline const Interpreter::Library* Interpreter::load_library(std::string_view sh
   return compile_or_restore(script, false, reply);
 }
 
-// Runs the body of the compiled library. The body puts the library's functions into Lua's registry. On failure,
-// appends an error to `reply` and returns false.
+// Runs the body of the compiled library. The body puts the library's functions into Lua's registry.
+// On failure, appends an error to `reply` and returns false.
 inline bool Interpreter::load_functions(resp::Writer& reply) {
   std::string problem;
   runtime_.commands = nullptr;

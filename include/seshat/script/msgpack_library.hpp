@@ -208,7 +208,8 @@ class Reader {
         static_cast<std::int64_t>(take_unsigned_integer(size) << unused_bits) >> unused_bits;
     lua_pushnumber(lua_, static_cast<double>(value));
   }
-  // Decodes the types that decode_by_type() does not handle itself, such as nil, booleans and floats.
+  // Decodes the types that decode_by_type() does not handle itself, such as nil, booleans and
+  // floats.
   void read_other_type(std::uint8_t type) {
     switch (type) {
       case 0xc0:

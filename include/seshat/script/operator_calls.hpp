@@ -252,7 +252,9 @@ class Rewriter {
     add_edit(at, EditKind::kComma);
     add_edit(lexer_.previous_token_end(), EditKind::kClosing);
   }
-  // Records an edit of the source at offset `at`. In a % b % c, two calls begin at the same offset. The outer call is found last but must be written first, so kOpening edits sort in reverse order.
+  // Records an edit of the source at offset `at`. In a % b % c, two calls begin at the same offset.
+  // The outer call is found last but must be written first, so kOpening edits sort in reverse
+  // order.
   void add_edit(std::size_t at, EditKind edit_kind, char symbol = 0) {
     const auto order = static_cast<std::int32_t>(edits_.size());
     edits_.push_back({static_cast<std::uint32_t>(at),

@@ -67,8 +67,8 @@ inline int divide(lua_State* lua) {
 
 }  // namespace operators
 
-// Installs the operator functions as string methods, hidden from pairs(string). Must be called after
-// make_globals_read_only().
+// Installs the operator functions as string methods, hidden from pairs(string). Must be called
+// after make_globals_read_only().
 inline void install_operator_functions(lua_State* lua) {
   lua_getglobal(lua, "string");
   push_backing_table(lua, lua_gettop(lua));

@@ -94,8 +94,8 @@ class Matcher {
     return end;
   }
 
-  // Matches one pattern item, advances `from` and `at`, and returns kContinueMatching. If the item decides
-  // the outcome of the whole match, returns the end of the match or kNoMatch instead.
+  // Matches one pattern item, advances `from` and `at`, and returns kContinueMatching. If the item
+  // decides the outcome of the whole match, returns the end of the match or kNoMatch instead.
   [[nodiscard]] std::size_t match_item(std::size_t& from, std::size_t& at) {
     const char c = pattern_[at];
     const char next = at + 1 < pattern_.size() ? pattern_[at + 1] : '\0';

@@ -67,7 +67,8 @@ inline int table_read_wrapper(lua_State* lua) {
   return call_wrapped(lua);
 }
 
-// Replaces Lua's getmetatable(). For a read-only table, hides the real metatable and returns the value under kVisibleMetatableKey. For other values, calls the original function.
+// Replaces Lua's getmetatable(). For a read-only table, hides the real metatable and returns the
+// value under kVisibleMetatableKey. For other values, calls the original function.
 inline int getmetatable_wrapper(lua_State* lua) {
   return try_push_metatable_field(lua, 1, kVisibleMetatableKey) ? 1 : call_wrapped(lua);
 }

@@ -171,7 +171,8 @@ class ReplyBuilder {
   }
 
  private:
-  // The nesting limit for a script's reply. The reply is parsed again later, so this must not exceed resp::Limits::none().max_nesting.
+  // The nesting limit for a script's reply. The reply is parsed again later, so this must not
+  // exceed resp::Limits::none().max_nesting.
   static constexpr int kMaxDepth = 30;
 
   // Appends the Lua value at the top of the stack to the RESP reply.

@@ -114,8 +114,8 @@ struct JsonSettings {
   // The number of significant digits with which numbers are encoded.
   int precision = 14;
   bool encodes_sparse_array_as_object = false;
-  // An array is too sparse if its greatest index exceeds both `sparse_array_ratio` times its number of
-  // elements and `always_dense_array_size`.
+  // An array is too sparse if its greatest index exceeds both `sparse_array_ratio` times its number
+  // of elements and `always_dense_array_size`.
   int sparse_array_ratio = 2;
   int always_dense_array_size = 10;
   bool keeps_encode_buffer = true;  // set by cjson.encode_keep_buffer(); has no effect
@@ -198,8 +198,8 @@ class Runtime {
     return steps_left_ >= 0;
   }
   [[nodiscard]] std::int64_t steps_left() const { return steps_left_; }
-  // Returns the script's cost since begin_script(), in steps (simple Lua instructions). The work inside
-  // the Redis commands that the script called is not included.
+  // Returns the script's cost since begin_script(), in steps (simple Lua instructions). The work
+  // inside the Redis commands that the script called is not included.
   [[nodiscard]] std::uint64_t spent_steps() const { return spent_steps_; }
   // Synchronizes the script's execution budget with that of the commands it calls. Returns false if
   // the budget is exceeded.
@@ -306,7 +306,8 @@ class Runtime {
   [[nodiscard]] static bool is_large_allocation(std::size_t old_size, std::size_t size) {
     return size > kLargeAllocationBytes && !is_hash_part_allocation(old_size, size);
   }
-  // Returns the cost of rehashing the table that is now growing. `nodes` is its new number of hash slots. Small tables cost nothing.
+  // Returns the cost of rehashing the table that is now growing. `nodes` is its new number of hash
+  // slots. Small tables cost nothing.
   [[nodiscard]] std::uint64_t steps_to_rehash(std::size_t nodes) const {
     const vm::Table* const table =
         nodes > vm::kMaxUnchargedChainLength ? vm::table_being_rehashed(current_thread_) : nullptr;
@@ -335,8 +336,8 @@ class Runtime {
   std::abort();
 }
 
-// Aborts the script again if stop_script() has been called. Every function that catches Lua errors must
-// call this function, so that a script can't escape its limits.
+// Aborts the script again if stop_script() has been called. Every function that catches Lua errors
+// must call this function, so that a script can't escape its limits.
 inline void rethrow_if_stopped(lua_State* lua) {
   const StopReason reason = Runtime::of(lua).stop_reason();
   if (reason != StopReason::kNone) stop_script(lua, reason);
@@ -347,8 +348,9 @@ inline void charge_steps(lua_State* lua, std::uint64_t steps) {
   if (!Runtime::of(lua).spend_steps(steps)) stop_script(lua, StopReason::kStepLimit);
 }
 
-// Aborts the script again if stop_script() has been called. Otherwise, charges the script for a caught Lua
-// error if `has_caught` is set. A Lua error is a C++ exception, so it takes a few microseconds.
+// Aborts the script again if stop_script() has been called. Otherwise, charges the script for a
+// caught Lua error if `has_caught` is set. A Lua error is a C++ exception, so it takes a few
+// microseconds.
 inline void finish_protected_call(lua_State* lua, bool has_caught) {
   constexpr std::uint64_t kStepsPerError = 1000;
   rethrow_if_stopped(lua);
@@ -496,7 +498,8 @@ class StringBuilder {
   }
 
  private:
-  // Charges `size` more bytes to the script's memory and work limits. Stops the script if that exceeds either limit.
+  // Charges `size` more bytes to the script's memory and work limits. Stops the script if that
+  // exceeds either limit.
   void charge_bytes(std::size_t size) {
     constexpr std::size_t kNewBytesPerStep = 8;  // bytes per step of cost, page faults included
     if (size > kMaxLuaStringBytes - bytes_.size() ||
@@ -520,7 +523,8 @@ class StringBuilder {
 // The functions below charge the script for the time that Lua spends on empty slots and hash
 // collisions. `index` is the position of the table on the Lua stack.
 
-// Charges for scanning all slots of the table, and pushes nil as the initial key for next_table_entry().
+// Charges for scanning all slots of the table, and pushes nil as the initial key for
+// next_table_entry().
 inline void begin_traversal(lua_State* lua, int index) {
   constexpr std::size_t kSlotsPerStep = 8;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));

@@ -235,7 +235,8 @@ inline void expand_replacement_string(lua_State* lua, const Match& match, String
   }
 }
 
-// Appends the replacement for one match of string.gsub(). The replacement comes from the third Lua argument: a string, number, function or table.
+// Appends the replacement for one match of string.gsub(). The replacement comes from the third Lua
+// argument: a string, number, function or table.
 inline void append_gsub_replacement(lua_State* lua, const Match& match, StringBuilder& out) {
   const int type = lua_type(lua, 3);
   if (type == LUA_TSTRING || type == LUA_TNUMBER) return expand_replacement_string(lua, match, out);
@@ -363,7 +364,8 @@ void append_with_snprintf(const FormatSpecifier& conversion, Value value, String
 // Formats the Lua argument at `index` for one specifier of string.format(), such as "%d".
 inline void append_formatted_argument(lua_State* lua, const FormatSpecifier& conversion, int index,
                                       StringBuilder& out) {
-  // Strings of at least this size bypass printf() and are copied unchanged, unless "%s" has a precision.
+  // Strings of at least this size bypass printf() and are copied unchanged, unless "%s" has a
+  // precision.
   constexpr std::size_t kMinVerbatimBytes = 100;
   luaL_argcheck(lua, index <= lua_gettop(lua), index, "no value");
   const char type = conversion.type;

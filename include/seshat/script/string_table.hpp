@@ -39,7 +39,8 @@ inline vm::UserData* new_user_data(
     lua_State* lua, std::size_t size,
     const vm::Table* environment) asm("_Z13luaS_newudataP9lua_StatemP5Table");
 
-// The two "white" mark bits. Lua's garbage collector marks unreached objects with one of them, and switches to the other in each cycle.
+// The two "white" mark bits. Lua's garbage collector marks unreached objects with one of them, and
+// switches to the other in each cycle.
 inline constexpr std::uint8_t kGcWhiteBits = 3;
 
 // Returns Lua's internal global_State, which contains the string table.
@@ -108,7 +109,8 @@ template <class Object>
       continue;
     const bool was_garbage = (text->marked & ~global.current_white & kGcWhiteBits) != 0;
     if (was_garbage) text->marked ^= kGcWhiteBits;
-    // Charge for hashing and comparing the string. If that exceeds the budget, the instruction hook stops the script. New strings are charged by the allocator instead.
+    // Charge for hashing and comparing the string. If that exceeds the budget, the instruction hook
+    // stops the script. New strings are charged by the allocator instead.
     if (version >= ClusterVersion::k1_1) (void)runtime->spend_steps(2 * (size / kBytesPerStep));
     return text;
   }

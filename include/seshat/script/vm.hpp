@@ -274,7 +274,8 @@ struct HashChainStats {
   std::size_t buckets = 0;  // total number of buckets in all tables
 };
 
-// Measures the hash chains of the interned strings and of the tables on the stack. Lua's compiler keeps each function's constants in such a table. Must be called from the lua_Reader callback.
+// Measures the hash chains of the interned strings and of the tables on the stack. Lua's compiler
+// keeps each function's constants in such a table. Must be called from the lua_Reader callback.
 [[nodiscard]] inline HashChainStats measure_compiler_hash_chains(lua_State* lua) {
   HashChainStats chains;
   const auto follow = [&](const auto* next) {

@@ -151,8 +151,9 @@ inline void instruction_count_hook(lua_State* lua, lua_Debug* /*where*/) {
   runtime.schedule_metering_hook(lua);
 }
 
-// Returns whether the structures in vm.hpp match the linked Lua library. To find out, it measures the cost of a string
-// comparison and checks it against the expected cost. No script may be running in `lua`.
+// Returns whether the structures in vm.hpp match the linked Lua library. To find out, it measures
+// the cost of a string comparison and checks it against the expected cost. No script may be running
+// in `lua`.
 [[nodiscard]] inline bool is_supported_lua(lua_State* lua) {
   const std::string text(10'000, 'a');
   const auto steps = static_cast<std::int64_t>(steps_to_compare_strings(text, text));

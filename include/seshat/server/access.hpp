@@ -153,9 +153,10 @@ class AccessControl {
     const acl::User& user = users.default_account().user;
     return !password.empty() || !user.has_no_password || !user.is_enabled;
   }
-  // Checks the password in `given`, and returns the user's account. Returns null if the user does not
-  // exist, is disabled, or has another password. As in Redis, a user without a password accepts any password, because some clients always send one. The password is hashed even for an
-  // unknown user, so that the timing does not reveal which names exist.
+  // Checks the password in `given`, and returns the user's account. Returns null if the user does
+  // not exist, is disabled, or has another password. As in Redis, a user without a password accepts
+  // any password, because some clients always send one. The password is hashed even for an unknown
+  // user, so that the timing does not reveal which names exist.
   [[nodiscard]] const Account* authenticate(std::string_view user, std::string_view given) const {
     static const acl::User kNobody;
     const Account* account = users.find(user);

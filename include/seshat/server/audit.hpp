@@ -74,7 +74,8 @@ inline void log_if_audited(const ServerControl& server, const Session& session,
         args.empty() ? "(in a script)" : audit_detail::redacted_arguments(name, args)}});
 }
 
-// Returns whether log_if_audited() might log `command`. This cheap test rules out nearly all other commands.
+// Returns whether log_if_audited() might log `command`. This cheap test rules out nearly all other
+// commands.
 [[nodiscard]] inline bool is_audit_candidate(const Command& command) {
   return (command.flags & (kAdmin | kDangerous | kScripting)) != 0;
 }

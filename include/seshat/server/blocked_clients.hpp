@@ -48,7 +48,8 @@ enum class UnblockReason : std::uint8_t {
 class BlockedRequest {
  public:
   // Runs the blocked command again. The request reports the outcome by calling
-  // BlockedClients::on_attempt_found_nothing() or BlockedClients::remove(), possibly before wake() returns.
+  // BlockedClients::on_attempt_found_nothing() or BlockedClients::remove(), possibly before wake()
+  // returns.
   virtual void wake() = 0;
   // Stops waiting, and sends the client the reply that fits the reason, such as a timeout. Calls
   // BlockedClients::remove() before it returns.
@@ -82,9 +83,10 @@ class BlockedClients {
   // Registers a blocking request when it first tries to get an element. `request` must stay alive
   // until remove() is called.
   [[nodiscard]] Id add(BlockedRequest& request, AwaitedKeys awaited);
-  // Blocks a request whose attempt to get an element has failed. If unblock_request() or stop() was called
-  // during the attempt, ends the request instead. Set `may_have_missed_key_change` if the attempt was
-  // forwarded or was a read. Such an attempt may not have seen elements that arrived while it ran.
+  // Blocks a request whose attempt to get an element has failed. If unblock_request() or stop() was
+  // called during the attempt, ends the request instead. Set `may_have_missed_key_change` if the
+  // attempt was forwarded or was a read. Such an attempt may not have seen elements that arrived
+  // while it ran.
   void on_attempt_found_nothing(Id id, bool may_have_missed_key_change);
   // Schedules the request to run again at time `ms`. Call it after a temporary failure that changed
   // no data.
@@ -94,16 +96,17 @@ class BlockedClients {
     requests_.at(id).awaited.group = group;
     was_redirecting_by_group_.try_emplace(group);
   }
-  // Unregisters a request that was answered with `reply`. Set `may_have_missed_key_change` if the request may
-  // not have seen elements that arrived while it ran.
+  // Unregisters a request that was answered with `reply`. Set `may_have_missed_key_change` if the
+  // request may not have seen elements that arrived while it ran.
   void remove(Id id, std::string_view reply, bool may_have_missed_key_change);
   // Ends a blocked request. If the request is trying to get an element right now,
   // that attempt is not interrupted and may still succeed.
   void unblock_request(Id id, UnblockReason why);
 
   // ---- Events
-  // Wakes the next request that waits for `key`. Call it right after proposing a write that may add elements to `key`, so that the write and the woken request are committed together. If the woken request
-  // is a BLMOVE, also wakes the next request that waits for its destination key, and so on.
+  // Wakes the next request that waits for `key`. Call it right after proposing a write that may add
+  // elements to `key`, so that the write and the woken request are committed together. If the woken
+  // request is a BLMOVE, also wakes the next request that waits for its destination key, and so on.
   void wake_for_proposed_write(std::uint32_t database, std::string_view key) {
     if (requests_.empty()) return;
     wake_oldest_waiter({database, std::string(key)});
@@ -119,7 +122,8 @@ class BlockedClients {
   bool run_wakeups_and_timeouts(ReplicatedStore& store, std::uint64_t now_ms);
 
   // ---- State
-  // Returns the time by which run_wakeups_and_timeouts() must be called, or nullopt if no timeout or retry is pending.
+  // Returns the time by which run_wakeups_and_timeouts() must be called, or nullopt if no timeout
+  // or retry is pending.
   [[nodiscard]] std::optional<std::uint64_t> next_deadline_ms() const {
     return deadlines_.empty() ? std::nullopt : std::optional(deadlines_.begin()->first);
   }
@@ -132,7 +136,8 @@ class BlockedClients {
     BlockedRequest* request;
     AwaitedKeys awaited;
     bool has_attempt_in_flight = true;
-    // The key that gained an element and so woke this request; nullopt if no specific key did. No other request was woken for the same element.
+    // The key that gained an element and so woke this request; nullopt if no specific key did. No
+    // other request was woken for the same element.
     std::optional<Key> woken_for_key = {};
     // Whether one of the awaited keys changed while the request's attempt was in flight.
     bool has_key_changed = false;
@@ -183,11 +188,12 @@ class BlockedClients {
   // The blocking requests whose command is being executed right now.
   std::set<Id> ids_in_flight_;
   std::set<std::pair<std::uint64_t, Id>> deadlines_;
-  // For each Raft group, whether this node redirected its clients at the last run_wakeups_and_timeouts(). Index 0 is
-  // for clients that can't follow redirects (client.on_follower = "auto"), index 1 for the others.
+  // For each Raft group, whether this node redirected its clients at the last
+  // run_wakeups_and_timeouts(). Index 0 is for clients that can't follow redirects
+  // (client.on_follower = "auto"), index 1 for the others.
   std::map<GroupId, std::array<bool, 2>> was_redirecting_by_group_;
-  // Retries and wake-ups that are deferred to run_wakeups_and_timeouts(). Running them at once would be re-entrant,
-  // because a request may end while BlockedClients is calling it.
+  // Retries and wake-ups that are deferred to run_wakeups_and_timeouts(). Running them at once
+  // would be re-entrant, because a request may end while BlockedClients is calling it.
   std::vector<Id> ids_to_retry_;
   std::vector<Key> keys_to_wake_;
   std::vector<Key> destination_keys_;  // see wake_destination_waiters()
@@ -230,8 +236,8 @@ inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKe
   return id;
 }
 
-// Records whether a request has an attempt in flight, and moves it between idle_requests_by_key_ and ids_in_flight_
-// accordingly. Tolerates a request that lists the same key twice.
+// Records whether a request has an attempt in flight, and moves it between idle_requests_by_key_
+// and ids_in_flight_ accordingly. Tolerates a request that lists the same key twice.
 inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& waiting,
                                                   bool has_attempt_in_flight) {
   if (waiting.has_attempt_in_flight == has_attempt_in_flight) return;

@@ -45,7 +45,8 @@ class ClientMemoryCounter {
   std::size_t size_bytes_ = 0;
 };
 
-// The state of one client. A socket event may arrive after the client was removed from Clients, so each event holds a shared_ptr to it.
+// The state of one client. A socket event may arrive after the client was removed from Clients, so
+// each event holds a shared_ptr to it.
 struct Client final : ClientSocket {
   // The limit for buffered input while the client's requests are delayed.
   static constexpr std::size_t kMaxInputBytes = 4 << 20;
@@ -100,7 +101,8 @@ struct Client final : ClientSocket {
   // Returns whether so many replies are unsent that further requests must wait for the write in
   // flight. Waiting keeps a client that reads large replies slowly from being disconnected. The
   // node keeps reading, because the client may send all its requests before it reads a reply.
-  // With TLS on an I/O thread, a read may reallocate the input buffer. Requests can't wait there, so the result is always false for such a client.
+  // With TLS on an I/O thread, a read may reallocate the input buffer. Requests can't wait there,
+  // so the result is always false for such a client.
   [[nodiscard]] bool has_too_much_output() const {
     constexpr std::size_t kMaxOutputBytes = 4 << 20;
     const bool may_reallocate = tls && thread != nullptr;

@@ -46,8 +46,8 @@ namespace seshat {
 struct ClientListener {
   explicit ClientListener(asio::io_context& io) : acceptor(io), spare_socket_(io) {}
 
-  // Binds to the address. Clients can connect only after start_listening(). `key` names the setting that holds
-  // the address, for error messages.
+  // Binds to the address. Clients can connect only after start_listening(). `key` names the setting
+  // that holds the address, for error messages.
   [[nodiscard]] Result<void> bind(const std::string& host, std::uint64_t port,
                                   const std::string& key);
   // Starts listening on the bound socket. Does nothing if no socket is bound.
@@ -124,8 +124,8 @@ struct ClientSocket : WatchedSocket {
   std::size_t input_begin = 0;
   std::size_t input_end = 0;
   std::string send_buffer;
-  // A message that many clients share. If set, it is sent instead of `send_buffer`. It is never set for
-  // a TLS client, because TLS encrypts the output in place.
+  // A message that many clients share. If set, it is sent instead of `send_buffer`. It is never set
+  // for a TLS client, because TLS encrypts the output in place.
   std::shared_ptr<const std::string> shared_message;
   std::size_t sent_bytes = 0;  // bytes of `send_buffer` or `shared_message` that were sent so far
   // Bytes sent since the client connected. Any thread may read this.
@@ -161,18 +161,21 @@ struct SocketEvent {
 // as a SocketEvent.
 class ClientSockets {
  public:
-  // Attaches to the event loop's context `io`. The loop is woken whenever poll_events() has I/O to do.
+  // Attaches to the event loop's context `io`. The loop is woken whenever poll_events() has I/O to
+  // do.
   explicit ClientSockets(asio::io_context& io) : socket_poller_(io) {}
 
   // Returns the io_context in which to create accepted sockets. The sockets must be non-blocking.
   [[nodiscard]] asio::io_context& io_context() { return socket_poller_.context(); }
 
-  // Starts a read into the client's input buffer; call reserve_input_space() first. poll_events() returns a read
-  // event when bytes have arrived at input_end, or when the read has failed. After a TLS protocol
-  // error, the event's error is invalid_argument, and tls->failure_reason() has the details.
+  // Starts a read into the client's input buffer; call reserve_input_space() first. poll_events()
+  // returns a read event when bytes have arrived at input_end, or when the read has failed. After a
+  // TLS protocol error, the event's error is invalid_argument, and tls->failure_reason() has the
+  // details.
   void read(ClientSocket& client);
-  // Sends the client's output (`send_buffer` or `shared_message`). Returns true if the write has already
-  // completed, or has failed with `error`. Otherwise poll_events() returns an event when the write ends.
+  // Sends the client's output (`send_buffer` or `shared_message`). Returns true if the write has
+  // already completed, or has failed with `error`. Otherwise poll_events() returns an event when
+  // the write ends.
   [[nodiscard]] bool write(ClientSocket& client, asio::error_code& error);
   // Shuts down the sending side of the connection. The client can still send.
   void half_close(ClientSocket& client);
@@ -182,8 +185,8 @@ class ClientSockets {
   // Performs the reads and writes that are possible now, and appends the completed ones to
   // `events`.
   void poll_events(std::vector<SocketEvent>& events);
-  // Returns whether poll_events() has queued reads or events to process. Check it before blocking, because
-  // queued work might not wake the event loop.
+  // Returns whether poll_events() has queued reads or events to process. Check it before blocking,
+  // because queued work might not wake the event loop.
   [[nodiscard]] bool has_pending_work() const {
     return !readable_sockets_.empty() || !completed_events_.empty();
   }
@@ -214,7 +217,8 @@ class ClientSockets {
 
   SocketWatch socket_poller_;
   std::vector<std::shared_ptr<ClientSocket>> readable_sockets_;
-  // The sockets that poll_events() is reading from. Swapped with `readable_sockets_`, to reuse the vectors' memory.
+  // The sockets that poll_events() is reading from. Swapped with `readable_sockets_`, to reuse the
+  // vectors' memory.
   std::vector<std::shared_ptr<ClientSocket>> sockets_being_read_;
   std::vector<SocketEvent> completed_events_;
 };
@@ -354,7 +358,8 @@ inline void ClientSockets::poll_events(std::vector<SocketEvent>& events) {
   completed_events_.clear();
 }
 
-// Reads from the socket once. One read per poll_events() keeps a busy client from starving the others.
+// Reads from the socket once. One read per poll_events() keeps a busy client from starving the
+// others.
 inline void ClientSockets::continue_read(ClientSocket& client) {
   if (!client.is_read_pending || client.in_handshake) return;
   if (client.tls && client.tls->has_ended()) return end_read(client, asio::error::eof);

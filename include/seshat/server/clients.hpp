@@ -82,7 +82,9 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
 
   // Applies the limits in `config` that can change while the node runs.
   void apply_config(const Config& config);
-  // Applies a new shard map. Before the node's first map, clients may have been given wrong information about databases and slots. So if the first map has several shards, all clients are disconnected.
+  // Applies a new shard map. Before the node's first map, clients may have been given wrong
+  // information about databases and slots. So if the first map has several shards, all clients are
+  // disconnected.
   void apply_shard_map(const Config& config, bool is_first) {
     limits_ = client_limits(config, store().routing());
     if (!is_first || store().routing().is_unsharded_cluster()) return end_moved_subscriptions();
@@ -324,7 +326,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   AccessControl& access_control_;
   kv::Limits limits_;
   resp::Limits resp_limits_;
-  // What to do if a write may or may not have committed. True: disconnect the client. False: reply with an error.
+  // What to do if a write may or may not have committed. True: disconnect the client. False: reply
+  // with an error.
   bool closes_on_unknown_outcome_ = false;
   const std::size_t max_lingering_clients_;
 
@@ -482,7 +485,8 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool by_tl
     ++control().stats.connections_rejected;
     close(ClientPtr(clients_.at(*id)));
   }
-  // Refuse the client if the limit on clients or memory is reached. Memory can stay above its limit despite eviction, because the unfinished requests of evicted clients still hold memory.
+  // Refuse the client if the limit on clients or memory is reached. Memory can stay above its limit
+  // despite eviction, because the unfinished requests of evicted clients still hold memory.
   const bool too_many = clients_.size() >= max_clients_ || !has_free_memory();
   const bool refused = too_many || is_denied;
   if (refused) ++environment_.control.stats.connections_rejected;
@@ -508,7 +512,8 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool by_tl
   start_next_read(client);
 }
 
-// Sends `why` as an error reply, and ends the connection without waiting for a request, as Redis does.
+// Sends `why` as an error reply, and ends the connection without waiting for a request, as Redis
+// does.
 inline void Clients::refuse_client(Tcp::socket socket, IoThread* thread, Session session,
                                    std::string_view why) {
   const std::string text = "-" + std::string(why) + "\r\n";

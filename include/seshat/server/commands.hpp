@@ -60,7 +60,9 @@ CommandTable all_commands() {
 }
 
 // Validates a request, and returns its command or subcommand. The command must exist, its arguments
-// must have an allowed number and size, and the client must be authenticated. Otherwise, writes an error to `reply` and returns null. For a HELP subcommand, writes the help text and also returns null.
+// must have an allowed number and size, and the client must be authenticated. Otherwise, writes an
+// error to `reply` and returns null. For a HELP subcommand, writes the help text and also returns
+// null.
 [[nodiscard]] inline const Command* check_request(Args args, const kv::Limits& limits,
                                                   const Session& session, resp::Writer& reply) {
   const auto refuse = [&](std::string_view text) -> const Command* {

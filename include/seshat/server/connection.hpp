@@ -89,8 +89,9 @@ class Connection {
   [[nodiscard]] bool can_process_input() const {
     return !is_closing() && !must_delay_next_request() && replies_.has_room();
   }
-  // Returns whether process_input() needs more input, because it has consumed every complete request. If
-  // this returns false, call process_input() again as soon as can_process_input() is true.
+  // Returns whether process_input() needs more input, because it has consumed every complete
+  // request. If this returns false, call process_input() again as soon as can_process_input() is
+  // true.
   [[nodiscard]] bool needs_input() const { return needs_input_ && !executor_.is_sending_rdb(); }
   // Returns whether a blocking command such as BLPOP is pending. The server can notice that such a
   // client has disconnected only by reading from its socket.
@@ -160,7 +161,9 @@ class Connection {
   // Lets paused requests be tried again. Call it when CLIENT PAUSE has changed, the Raft log has
   // room again, or a leader was elected.
   void on_pause_changed() { admission_.end_pause(); }
-  // Updates the session after ACL users or the password requirement have changed. If the client's user was deleted, the connection closes after its pending replies. The same happens if the user has lost the permission for an open stream, such as a subscription.
+  // Updates the session after ACL users or the password requirement have changed. If the client's
+  // user was deleted, the connection closes after its pending replies. The same happens if the user
+  // has lost the permission for an open stream, such as a subscription.
   void refresh_permissions() {
     if (!access_control_.needs_password()) session_.authenticated = true;
     if (!connection_commands::refresh_permissions(session_, access_control_)) {
@@ -330,7 +333,8 @@ class Connection {
     deferred_messages_.clear();
   }
   // Returns the error text for a request that the parser has rejected. For "request too large",
-  // adds the name of the setting that limits the size, because the parser does not know about settings.
+  // adds the name of the setting that limits the size, because the parser does not know about
+  // settings.
   [[nodiscard]] std::string explain_parser_error(std::string_view parser_error) const {
     std::string text(parser_error);
     if (text != "ERR request too large") return text;

@@ -122,7 +122,8 @@ class ServerControl {
   std::string master_names = "mymaster";
   // Whether the node presents itself as a standalone Redis server by default; see client.mode.
   bool hides_cluster = false;
-  // Returns whether the node presents itself to this client as a standalone Redis server. That helps some tools, which use only database 0 if they detect a cluster.
+  // Returns whether the node presents itself to this client as a standalone Redis server. That
+  // helps some tools, which use only database 0 if they detect a cluster.
   [[nodiscard]] bool acts_as_standalone(const Session& session) const {
     return hides_cluster && !session.is_cluster_aware;
   }
@@ -232,11 +233,14 @@ class ServerControl {
   // Returns whether PUBLISH may run now. PUBLISH must wait while earlier messages are queued for
   // delivery (server/message_backlog.hpp). The server retries it when that queue is empty.
   [[nodiscard]] virtual bool can_publish_now() const { return true; }
-  // Asks the other nodes to send their Pub/Sub messages to this node. Returns true if they are sending them already. Otherwise the server retries the waiting requests once the other nodes have confirmed.
+  // Asks the other nodes to send their Pub/Sub messages to this node. Returns true if they are
+  // sending them already. Otherwise the server retries the waiting requests once the other nodes
+  // have confirmed.
   [[nodiscard]] virtual bool subscribe_to_other_nodes() = 0;
   using Answers = std::vector<std::string>;
-  // Sends the encoded PUBSUB request `rpc` to the other nodes; see handle_subscriber_count_rpc(). Calls
-  // `done` with the responses that arrive within a second. `done` may run before this call returns.
+  // Sends the encoded PUBSUB request `rpc` to the other nodes; see handle_subscriber_count_rpc().
+  // Calls `done` with the responses that arrive within a second. `done` may run before this call
+  // returns.
   virtual void query_other_nodes(const std::string& /*rpc*/,
                                  const std::function<void(const Answers&)>& done) {
     done({});
@@ -247,8 +251,8 @@ class ServerControl {
 template <class = void>
 [[nodiscard]] CommandTable all_commands();
 
-// Common combinations of command flags. A command with kNoScriptLoadingStale may run even while the node
-// is loading or stale, but not in a script.
+// Common combinations of command flags. A command with kNoScriptLoadingStale may run even while the
+// node is loading or stale, but not in a script.
 inline constexpr std::uint32_t kNoScriptLoadingStale = kNoScript | kLoading | kStale;
 inline constexpr std::uint32_t kConnectionFlags = kLoading | kStale | kConnectionCategory;
 inline constexpr std::uint32_t kOperatorFlags = kAdmin | kLoading | kStale;

@@ -102,9 +102,10 @@ class EventLoop {
   void wake() {
     post([this] { owner_.handle_pending_work(); });
   }
-  // Runs one iteration with Owner::handle_pending_work() on the calling thread. If another thread is in an
-  // iteration, leaves the work to that thread. Work that remains after one iteration goes to the
-  // loop's thread, so that the caller can return to its own I/O. The caller must hold no lock.
+  // Runs one iteration with Owner::handle_pending_work() on the calling thread. If another thread
+  // is in an iteration, leaves the work to that thread. Work that remains after one iteration goes
+  // to the loop's thread, so that the caller can return to its own I/O. The caller must hold no
+  // lock.
   void run_or_wake() {
     const bool has_more = iteration_lock_.run_or_delegate([this] {
       if (!is_running_) return wake();

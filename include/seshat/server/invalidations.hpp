@@ -51,8 +51,8 @@ class InvalidationSender {
 
   InvalidationSender(TrackedKeys& tracked, Host& host) : tracked_keys_(tracked), host_(host) {}
 
-  // Sends invalidation messages for the keys that log entries have changed since the last send_pending().
-  // Call it after completing the requests that waited for those entries.
+  // Sends invalidation messages for the keys that log entries have changed since the last
+  // send_pending(). Call it after completing the requests that waited for those entries.
   void send_pending(ReplicatedStore& store) {
     const std::vector<GroupId>& shards = store.routing().shards();
     if (!held_messages_.empty()) send_held_messages();
@@ -66,7 +66,8 @@ class InvalidationSender {
         store.key_change_reports().stop_tracking_changed_keys(shard);
       return;
     }
-    // After a change of the shard map, cached keys may be in a shard that does not report changed keys. So ask every shard to report them, then invalidate all keys.
+    // After a change of the shard map, cached keys may be in a shard that does not report changed
+    // keys. So ask every shard to report them, then invalidate all keys.
     const auto reports = [&](GroupId shard) {
       return store.key_change_reports().start_tracking_changed_keys(shard);
     };
@@ -106,7 +107,8 @@ class InvalidationSender {
       if (client != nullptr) send_or_hold_message(*client, nullptr, texts);
     }
   }
-  // Sends an invalidation of the keys in `stale` to the clients `ids`. Skips a client that has turned tracking off, or toggled BCAST, after it read the keys.
+  // Sends an invalidation of the keys in `stale` to the clients `ids`. Skips a client that has
+  // turned tracking off, or toggled BCAST, after it read the keys.
   void send_invalidation(GroupId group, const StaleKeys& stale, const TrackedKeys::ClientIds& ids) {
     using Mode = ClientTracking::Mode;
     EncodedMessages texts;

@@ -140,8 +140,8 @@ class IoThreads {
     return thread != nullptr ? thread->context() : sockets_.io_context();
   }
 
-  // read(), write() and half_close() run the ClientSockets operation of the same name. If the client
-  // has an I/O thread, the operation starts at the next submit_tasks().
+  // read(), write() and half_close() run the ClientSockets operation of the same name. If the
+  // client has an I/O thread, the operation starts at the next submit_tasks().
   void read(const ClientPtr& client) {
     client->thread != nullptr ? client->thread->read(client) : sockets_.read(*client);
   }

@@ -183,7 +183,8 @@ class LiveEvents final : private EventSink {
     }
   }
   // Returns the error's code, such as "MOVED", if it is in a fixed list, and "ERR" otherwise.
-  // This keeps user data out of events. Such data can appear in an error text, and even in an error code that a script returns.
+  // This keeps user data out of events. Such data can appear in an error text, and even in an error
+  // code that a script returns.
   [[nodiscard]] static std::string_view safe_error_code(std::string_view error) {
     for (const std::string_view code : {"MOVED", "CLUSTERDOWN", "NOQUORUM", "LOADING"}) {
       if (error.starts_with(code)) return code;
@@ -224,7 +225,8 @@ class LiveEvents final : private EventSink {
   [[nodiscard]] EventLine begin_event_line(EventKind kind) const {
     return {wall_clock_us(), {.node = environment_.id}, kind};
   }
-  // Passes the members' HTTP addresses and admin.page_addr to the endpoint. Web pages from these addresses may read this node's events.
+  // Passes the members' HTTP addresses and admin.page_addr to the endpoint. Web pages from these
+  // addresses may read this node's events.
   void update_endpoint_members(const Topology& topology) {
     std::vector<std::string> members;
     for (const ClusterNode& node : topology.nodes) {

@@ -99,8 +99,9 @@ class MessageBacklog {
   [[nodiscard]] std::size_t channel_subscriber_count(const PublishedMessage& message) const {
     return subscriptions_.subscriber_count(message.kind(), message.channel);
   }
-  // Sends the message to matching subscribers and returns their number. Each call gets the full budget of kMatchStepsPerIteration. So matching nearly always
-  // finishes here, and the reply to PUBLISH counts all receivers.
+  // Sends the message to matching subscribers and returns their number. Each call gets the full
+  // budget of kMatchStepsPerIteration. So matching nearly always finishes here, and the reply to
+  // PUBLISH counts all receivers.
   [[nodiscard]] std::size_t send_to_subscribers(const PublishedMessage& message,
                                                 Subscriptions::MatchCursor& search) {
     std::size_t receivers = 0;

@@ -149,7 +149,8 @@ class RedisServer final : public Server,
     if (awaited && !access.awaits_leader) clients_->resume_paused_clients();
   }
   void announce_leaders();
-  // Disconnects blocked and subscribed clients during a network partition. They send no requests, so they would not notice the partition otherwise.
+  // Disconnects blocked and subscribed clients during a network partition. They send no requests,
+  // so they would not notice the partition otherwise.
   void disconnect_waiting_clients() {
     Session nobody;
     const std::uint64_t count = kill_sessions(

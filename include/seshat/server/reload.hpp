@@ -29,8 +29,8 @@ inline void log_setting_changes(const Logger& logger, const Config& live,
   }
 }
 
-// Moves the new certificates and secrets from `reloaded` into `used`, and logs each change. Returns the number
-// of changes. TLS can't be switched on or off while the node runs.
+// Moves the new certificates and secrets from `reloaded` into `used`, and logs each change. Returns
+// the number of changes. TLS can't be switched on or off while the node runs.
 inline std::size_t renew_credentials(const Logger& logger, Credentials& used,
                                      Credentials reloaded) {
   std::size_t changes = 0;

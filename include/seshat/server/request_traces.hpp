@@ -80,8 +80,9 @@ class RequestTraces {
   [[nodiscard]] std::uint64_t new_id() { return recorder_->new_trace_id(); }
 
   // Decides whether to trace a request, and starts recording if so. The caller must pass a started
-  // trace to end_trace(). Call maybe_begin_trace() for every request while is_enabled(), and for every request that a
-  // client wants traced. `requested_id` is the id from SESHAT.TRACE NEXT, or 0.
+  // trace to end_trace(). Call maybe_begin_trace() for every request while is_enabled(), and for
+  // every request that a client wants traced. `requested_id` is the id from SESHAT.TRACE NEXT, or
+  // 0.
   [[nodiscard]] TraceHandle maybe_begin_trace(std::uint64_t requested_id) {
     const bool is_sample = sample_one_in_ != 0 && ++request_count_ % sample_one_in_ == 0;
     if (requested_id == 0 && !is_sample) {
@@ -97,8 +98,8 @@ class RequestTraces {
   void record_event(const TraceHandle& traced, RequestEvent::Kind kind) {
     recorder_->on_request({.kind = kind, .request = traced.id});
   }
-  // Ends the trace of an answered request. The trace is either discarded, or queued for finish_pending_traces()
-  // to finish later.
+  // Ends the trace of an answered request. The trace is either discarded, or queued for
+  // finish_pending_traces() to finish later.
   void end_trace(const TraceHandle& traced, const AnsweredRequest& request, std::uint64_t wall_us) {
     const std::uint64_t took_us = request.ended_us - request.began_us;
     if (traced.min_us != kAnyDuration) {
@@ -159,8 +160,8 @@ class RequestTraces {
     std::uint64_t next_check_us = 0;
   };
 
-  // The value of TraceHandle::min_us that means "keep the trace even if the request was fast". Sampled
-  // traces and traces requested by a client use it.
+  // The value of TraceHandle::min_us that means "keep the trace even if the request was fast".
+  // Sampled traces and traces requested by a client use it.
   static constexpr std::uint32_t kAnyDuration = 1;
 
   RaftRecorder* recorder_ = nullptr;

@@ -64,7 +64,8 @@
 namespace seshat {
 
 // The interface that a connection needs from the server. Requests in flight point to their
-// connection, so the server must keep a connection until its is_idle() is true, even after a disconnect.
+// connection, so the server must keep a connection until its is_idle() is true, even after a
+// disconnect.
 class ConnectionHost {
  public:
   virtual ~ConnectionHost() = default;
@@ -146,8 +147,9 @@ class CommandTimer {
 class Request;
 class InFlightRequests;
 
-// A logical timestamp (TrackedKeys::change_clock()) taken when a script is submitted. It shows whether
-// keys have changed since then. It is nullopt unless CLIENT TRACKING records the client's reads.
+// A logical timestamp (TrackedKeys::change_clock()) taken when a script is submitted. It shows
+// whether keys have changed since then. It is nullopt unless CLIENT TRACKING records the client's
+// reads.
 using ScriptTrackingTime = std::optional<std::uint64_t>;
 
 // Receives the reply of a sub-request of a multi-shard request (server/requests/multi_shard.hpp).
@@ -205,7 +207,8 @@ class Request : public Waiter, public QueuedReply {
     return reply_receiver != nullptr ? reply_receiver->parent_request().sequence_number()
                                      : sequence_number_;
   }
-  // Releases the request's resources. InFlightRequests::finish() calls it before completing the reply.
+  // Releases the request's resources. InFlightRequests::finish() calls it before completing the
+  // reply.
   virtual void on_finish() {}
 
   // ---- For requests that may wait for keys, see BlockingRequest
@@ -283,7 +286,8 @@ class ValueSizeEstimate {
       : max_estimate_bytes_(largest_bytes), estimate_bytes_(largest_bytes) {}
   // Returns the estimated size of one stored value.
   [[nodiscard]] std::size_t bytes() const { return estimate_bytes_; }
-  // Updates the estimated size of one value from a reply of `reply_bytes` bytes. `values` is the number of stored values in that reply.
+  // Updates the estimated size of one value from a reply of `reply_bytes` bytes. `values` is the
+  // number of stored values in that reply.
   void record_reply(std::size_t reply_bytes, std::size_t values) {
     const std::size_t least_bytes =
         std::min(max_estimate_bytes_, std::max(kMinEstimateBytes, max_estimate_bytes_ / 32));
@@ -331,7 +335,8 @@ class SlowWriteLimiter {
   }
 
  private:
-  // The cap on slow_write_limit_. It is high enough for one client to saturate a node with short scripts.
+  // The cap on slow_write_limit_. It is high enough for one client to saturate a node with short
+  // scripts.
   static constexpr std::size_t kMaxSlowWrites = 32;
   std::size_t writes_in_flight_ = 0;      // all writes in flight
   std::size_t maybe_slow_in_flight_ = 0;  // writes in flight that may be slow
@@ -354,7 +359,8 @@ class InFlightRequests {
   InFlightRequests& operator=(const InFlightRequests&) = delete;
 
   // ---- Beginning and ending
-  // Creates a request and appends it to the reply queue. `values` is the number of stored values that the reply may contain. The call reserves their estimated size plus `reserved_bytes`.
+  // Creates a request and appends it to the reply queue. `values` is the number of stored values
+  // that the reply may contain. The call reserves their estimated size plus `reserved_bytes`.
   template <class Type = Request, class... Arguments>
   Type& add(const Command* command, std::size_t reserved_bytes, std::size_t values = 0,
             Arguments&&... arguments);
@@ -439,7 +445,9 @@ class InFlightRequests {
   void delay_later_requests(Request& request) {
     if (!std::exchange(request.delays_later_requests_, true)) ++barrier_request_count_;
   }
-  // Returns whether the next request must wait until all earlier requests are answered. That is so after delay_later_requests(). It is also so after a change of the shard map, because a request with a new route could overtake earlier requests.
+  // Returns whether the next request must wait until all earlier requests are answered. That is so
+  // after delay_later_requests(). It is also so after a change of the shard map, because a request
+  // with a new route could overtake earlier requests.
   [[nodiscard]] bool must_drain() {
     if (replies.empty()) routing_epoch_ = routing.routing_epoch();
     return barrier_request_count_ != 0 || routing_epoch_ != routing.routing_epoch();
@@ -464,7 +472,8 @@ class InFlightRequests {
   }
 
   // ---- Clients that cache values (server/tracking.hpp)
-  // Records the command's keys for CLIENT TRACKING. Call it before the read, so that no change of these keys is missed.
+  // Records the command's keys for CLIENT TRACKING. Call it before the read, so that no change of
+  // these keys is missed.
   void track_read_keys(const Command& command, Args args);
   // Returns the current logical time of CLIENT TRACKING, or nullopt unless `command` is a script
   // whose reads are tracked. Call it before the script runs, and pass the result to
@@ -562,7 +571,8 @@ class InFlightRequests {
   // The receiver of the next request's reply, if begin_sub_request() has announced a sub-request.
   SubRequestReceiver* next_reply_receiver_ = nullptr;
   std::map<GroupId, WriteTicket> last_writes_;
-  // For each group, the highest sequence_number() of an executed request; see refuse_overtaken_writes().
+  // For each group, the highest sequence_number() of an executed request; see
+  // refuse_overtaken_writes().
   std::map<GroupId, std::uint64_t> last_executed_sequence_;
   ValueSizeEstimate value_size_estimate_;
   // The requests that wait to be retried, in request order.
@@ -782,7 +792,8 @@ inline bool InFlightRequests::has_running_request() {
 
 // Refuses queued writes that a later request has overtaken, because a retry would reorder them.
 // This happens when an old leader refuses one write of a pipeline and a new leader executes a later
-// request. A write that found a key locked or moved is never overtaken, because the shard refuses the later requests, too.
+// request. A write that found a key locked or moved is never overtaken, because the shard refuses
+// the later requests, too.
 inline void InFlightRequests::refuse_overtaken_writes() {
   if (blocking_request != nullptr && blocking_request->has_blocked())
     record_execution(*blocking_request);

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/sql_redis_bridge.hpp - gives SQL access to Redis keys. It implements sql/redis_bridge.hpp.
+// seshat/server/sql_redis_bridge.hpp - gives SQL access to Redis keys. It implements
+// sql/redis_bridge.hpp.
 //
 // A Redis command from an SQL query runs through an in-process client, and is forwarded to the
 // leader of its shard. Commands from seshat.at_commit() wait as rows in an outbox table. A batch of
@@ -44,7 +45,8 @@ class SqlRedisBridge final : public sql::RedisBridge {
         store_(store),
         database_count_(static_cast<std::uint32_t>(config.client.databases)),
         limits_(limits) {
-    // After an SQL transaction commits, any node may have to execute its Redis commands. So use the size limit that all nodes share.
+    // After an SQL transaction commits, any node may have to execute its Redis commands. So use the
+    // size limit that all nodes share.
     limits_.max_request_size_bytes = config.cluster_max_request_bytes();
   }
 
@@ -254,7 +256,8 @@ class SqlRedisBridge final : public sql::RedisBridge {
 
   Server& server_;
   ReplicatedStore& store_;
-  // Guards routing_, outbox_routing_ and limits_, which refresh_cluster_state() changes and other threads read.
+  // Guards routing_, outbox_routing_ and limits_, which refresh_cluster_state() changes and other
+  // threads read.
   mutable std::mutex mutex_;
   RoutingTable routing_ = store_.routing();
   // Maps each key to the queue for its Redis commands from SQL; see outbox_routing_of().

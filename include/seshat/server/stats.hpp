@@ -67,7 +67,9 @@ struct MemoryUse {
   std::uint64_t limit_bytes = 0;
 };
 
-// Appends this process's lines of INFO memory. Asking malloc for its free memory would stop all threads for up to a second. So all memory that `use` does not account for is reported as fragmentation.
+// Appends this process's lines of INFO memory. Asking malloc for its free memory would stop all
+// threads for up to a second. So all memory that `use` does not account for is reported as
+// fragmentation.
 inline void append_memory_section(std::string& out, const MemoryUse& use) {
   const ProcessMemory now = process_memory();
   const std::uint64_t data_bytes = std::min(use.data_bytes, now.used_bytes);
@@ -196,7 +198,8 @@ class ServerStats {
   std::uint64_t threaded_writes = 0;
   std::uint64_t keyspace_hits = 0;  // keys that reads have found
   std::uint64_t keyspace_misses = 0;
-  // The number of requests that would fail if database 0 were sharded. They are counted whether or not it is.
+  // The number of requests that would fail if database 0 were sharded. They are counted whether or
+  // not it is.
   std::uint64_t cross_slot_commands = 0;
   // The number of requests that use several databases. Such requests fail if the cluster has more
   // than one shard.

@@ -38,8 +38,8 @@
 
 namespace seshat {
 
-// Encodes traces as an OTLP ExportTraceServiceRequest in JSON. `trace_id_prefix` makes the trace ids differ
-// from those of other nodes, and of earlier runs of this node.
+// Encodes traces as an OTLP ExportTraceServiceRequest in JSON. `trace_id_prefix` makes the trace
+// ids differ from those of other nodes, and of earlier runs of this node.
 [[nodiscard]] std::string encode_otlp_json(std::span<const RequestTrace> traces,
                                            std::uint64_t trace_id_prefix);
 

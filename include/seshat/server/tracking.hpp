@@ -136,8 +136,8 @@ class TrackedKeys {
   // Returns how many batches of changed keys have been processed. The count is a logical clock.
   [[nodiscard]] std::uint64_t change_clock() const { return change_clock_; }
   // Remembers the keys that a script has read; `keys` is nullopt if they are unknown.
-  // `change_clock_at_start` is the value of change_clock() when the script was sent. A key that may have
-  // changed since then is added to `uncacheable_keys` instead.
+  // `change_clock_at_start` is the value of change_clock() when the script was sent. A key that may
+  // have changed since then is added to `uncacheable_keys` instead.
   void track_script_reads(std::uint64_t client, const std::optional<std::vector<std::string>>& keys,
                           std::uint64_t change_clock_at_start) {
     if (!keys) {
@@ -184,7 +184,8 @@ class TrackedKeys {
   static constexpr std::size_t kMaxBytes = 32 << 20;
   static constexpr std::size_t kKeyOverheadBytes = 120;  // estimated memory overhead per key
 
-  // Returns the logical time (see change_clock()) of the last change to any key in `key`'s hash bucket.
+  // Returns the logical time (see change_clock()) of the last change to any key in `key`'s hash
+  // bucket.
   [[nodiscard]] std::uint64_t& last_change_of(std::string_view key) {
     constexpr std::size_t kHashBuckets = 16'384;
     last_change_by_key_hash_.resize(kHashBuckets);

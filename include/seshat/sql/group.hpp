@@ -96,7 +96,9 @@ class Group {
   // Confirms that this node leads in `term`, by its lease or by asking a majority. `done` gets true
   // if no other node had taken over before this call.
   virtual void confirm_leadership(Term term, Done done) = 0;
-  // Requests a leadership transfer by setting GroupView::transfer_target for a few seconds. PostgresSupervisor then stops PostgreSQL and performs the transfer. nullopt cancels the request.
+  // Requests a leadership transfer by setting GroupView::transfer_target for a few seconds.
+  // PostgresSupervisor then stops PostgreSQL and performs the transfer. nullopt cancels the
+  // request.
   virtual void request_transfer(std::optional<NodeId> to) = 0;
   // Sets the nodes that are ready to become the primary. `seshat transfer-leader` waits until its
   // target is among them.

@@ -20,7 +20,8 @@
 
 namespace seshat::sql {
 
-// The interface through which PostgresSupervisor controls this node's PostgreSQL server and its files.
+// The interface through which PostgresSupervisor controls this node's PostgreSQL server and its
+// files.
 class Postgres {
  public:
   // The lifecycle state of the PostgreSQL server.
@@ -49,11 +50,12 @@ class Postgres {
   // The state of the PostgreSQL server, as poll() reports it.
   struct Status {
     LifecycleState lifecycle_state = LifecycleState::kStopped;
-    // Why the server or begin_database_copy() has failed. poll() reports it once, in the state kStopped.
+    // Why the server or begin_database_copy() has failed. poll() reports it once, in the state
+    // kStopped.
     std::optional<Error> failure = {};
-    // Set once, in the state kStopped, when begin_database_copy() has finished and synced the new data
-    // directory. The directory has the WAL at least up to this position. Every change in a cloned
-    // or rewound directory is also in the Raft log.
+    // Set once, in the state kStopped, when begin_database_copy() has finished and synced the new
+    // data directory. The directory has the WAL at least up to this position. Every change in a
+    // cloned or rewound directory is also in the Raft log.
     std::optional<Lsn> copied_to_lsn = {};
   };
   // The progress of a standby's WAL replay.
@@ -98,8 +100,8 @@ class Postgres {
   // ---- while the server is stopped
   // Starts to create, clone or rewind the database in a new data directory next to the old one.
   virtual void begin_database_copy(const CopyPlan& plan) = 0;
-  // Replaces the old data directory with the one from begin_database_copy(), and stores `copy` as its
-  // metadata. After a crash, the files and the metadata are both old or both new.
+  // Replaces the old data directory with the one from begin_database_copy(), and stores `copy` as
+  // its metadata. After a crash, the files and the metadata are both old or both new.
   [[nodiscard]] virtual Result<void> install_copy(const LocalCopyMetadata& copy) = 0;
   // Turns a primary into a standby, if it has shut down cleanly and `log` has all its WAL.
   virtual void demote(const WalMetadata& log) = 0;

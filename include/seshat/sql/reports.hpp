@@ -64,7 +64,8 @@ struct Report {
   // The node's Raft term if its PostgreSQL replica is ready to follow any new primary's timeline;
   // otherwise 0.
   Term replica_in = {};
-  // The node's Raft term if it is the leader and other nodes may clone its PostgreSQL replica; otherwise 0.
+  // The node's Raft term if it is the leader and other nodes may clone its PostgreSQL replica;
+  // otherwise 0.
   Term source_in = {};
   // Whether the node's data directory can start as the primary without a promotion.
   bool can_resume = false;

@@ -65,7 +65,8 @@ class PostgresSupervisor {
         next_piece_to_write_(copy_metadata_.next_piece) {}
 
   // Takes the next action that makes PostgreSQL a primary or a standby, as the Raft group requires.
-  // Call it when Group::view() has changed, and every few milliseconds while needs_frequent_steps().
+  // Call it when Group::view() has changed, and every few milliseconds while
+  // needs_frequent_steps().
   void step(std::uint64_t now_ms);
   [[nodiscard]] bool needs_frequent_steps() const {
     return (postgres_state_ != Activity::kStopped && postgres_state_ != Activity::kReplica &&
@@ -165,7 +166,8 @@ class PostgresSupervisor {
   [[nodiscard]] bool save_copy_metadata(const LocalCopyMetadata& copy);
   void save_progress();
 
-  // Transfers leadership to `to`, at most once per kTransferRetryIntervalMs. Returns false if `to` is 0.
+  // Transfers leadership to `to`, at most once per kTransferRetryIntervalMs. Returns false if `to`
+  // is 0.
   bool transfer_leadership(NodeId to) {
     if (to != NodeId{} && now_ms_ >= next_transfer_attempt_ms_) {
       next_transfer_attempt_ms_ = now_ms_ + kTransferRetryIntervalMs;
@@ -415,9 +417,10 @@ inline void PostgresSupervisor::step_as_leader() {
     promote_if_ready();
 }
 
-// This leader may promote its PostgreSQL standby only when more nodes have a standby. At first this function only waits, because the nodes' status reports are usually in flight.
-// Then it tries to transfer leadership to the old primary, unless that would abort a clone. If
-// there is no transfer, it lets the other nodes clone this node's standby.
+// This leader may promote its PostgreSQL standby only when more nodes have a standby. At first this
+// function only waits, because the nodes' status reports are usually in flight. Then it tries to
+// transfer leadership to the old primary, unless that would abort a clone. If there is no transfer,
+// it lets the other nodes clone this node's standby.
 inline void PostgresSupervisor::await_replicas() {
   if (clone_source_term_ != view_.term &&
       now_ms_ - primary_wait_start_ms_ < 2 * Reports::kReportIntervalMs)
@@ -653,8 +656,8 @@ inline void PostgresSupervisor::begin_database_copy(const Postgres::CopyPlan& pl
   replayed_lsn_ = 0;
 }
 
-// Installs a newly made copy of the database, which contains the WAL up to `copied_to_lsn`. Fails if
-// the Raft log has meanwhile dropped WAL that the copy lacks.
+// Installs a newly made copy of the database, which contains the WAL up to `copied_to_lsn`. Fails
+// if the Raft log has meanwhile dropped WAL that the copy lacks.
 inline void PostgresSupervisor::install_database_copy(Lsn copied_to_lsn) {
   const WalMetadata& log = view_.log;
   if (copy_method_ != CopyMethod::kCreate && pending_copy_metadata_.next_piece < log.first) {
@@ -687,7 +690,8 @@ inline bool PostgresSupervisor::write_wal() {
   return next_piece_to_write_ == view_.log.next;
 }
 
-// Syncs the WAL files and stores the metadata `copy`. Returns false on failure. A failed fsync may lose data even if the next one succeeds, so the unsynced WAL is then written again.
+// Syncs the WAL files and stores the metadata `copy`. Returns false on failure. A failed fsync may
+// lose data even if the next one succeeds, so the unsynced WAL is then written again.
 inline bool PostgresSupervisor::save_copy_metadata(const LocalCopyMetadata& copy) {
   const Result<void> saved = postgres_.save_copy_metadata(copy);
   if (saved) copy_metadata_ = copy;

@@ -44,8 +44,8 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   // Returns the number, timeline and WAL position at which the feed starts. Call it only before the
   // first propose_wal().
   [[nodiscard]] const WalPiece& first_piece() const { return next_piece_; }
-  // Sets the callback that receives the position up to which the WAL is safely replicated. The callback must not
-  // block. Call this function before propose_wal().
+  // Sets the callback that receives the position up to which the WAL is safely replicated. The
+  // callback must not block. Call this function before propose_wal().
   void set_acknowledge_callback(std::function<void(Lsn)> acknowledge) {
     const std::lock_guard lock(mutex_);
     acknowledge_callback_ = std::move(acknowledge);

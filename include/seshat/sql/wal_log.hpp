@@ -14,7 +14,8 @@
 // timeline also has a random id. If the WAL ends with an incomplete record, the fork lies before
 // that record. This loses nothing, because no commit depends on an incomplete record.
 //
-// A piece is kept until enough nodes have written it to PostgreSQL's WAL files (sql/supervisor.hpp).
+// A piece is kept until enough nodes have written it to PostgreSQL's WAL files
+// (sql/supervisor.hpp).
 //
 // Threads: none inside.
 #ifndef SESHAT_SQL_WAL_LOG_HPP

@@ -127,8 +127,8 @@ class BatchScanner final : private OrderedMap {
   // Indexes into `changes_` of the rows that the batch has written, in key order. The batch may
   // have erased some of these rows since.
   std::set<std::size_t, CompareByRowKey> written_row_indexes_{CompareByRowKey{&changes_}};
-  // Key ranges that scans of `disk_rows_` can skip, because they have no rows, or only rows that the
-  // batch has changed. Maps the exclusive end of each range to its first key.
+  // Key ranges that scans of `disk_rows_` can skip, because they have no rows, or only rows that
+  // the batch has changed. Maps the exclusive end of each range to its first key.
   mutable std::map<std::string, std::string, std::less<>> empty_ranges_;
   mutable std::size_t empty_ranges_bytes_ = 0;  // added since `empty_ranges_` was last cleared
 };

@@ -199,7 +199,8 @@ class DeadDatabaseTracker {
   };
 
   // Records which database numbers are in use in `state`, so that compactions can drop the rows of
-  // flushed databases. `state` must be durable. Does nothing while a token from pause_cleanup() exists.
+  // flushed databases. `state` must be durable. Does nothing while a token from pause_cleanup()
+  // exists.
   void update_from_durable_state(const MachineState& state) {
     const std::lock_guard lock(mutex_);
     if (is_cleanup_paused()) return;  // a later update_from_durable_state() records the numbers
@@ -213,8 +214,8 @@ class DeadDatabaseTracker {
         database_numbers_.dead_initial_numbers.push_back(first);
     });
   }
-  // Returns a token that pauses the removal of dead rows. While the token exists, compactions keep the
-  // rows of databases that are flushed after this call.
+  // Returns a token that pauses the removal of dead rows. While the token exists, compactions keep
+  // the rows of databases that are flushed after this call.
   [[nodiscard]] std::shared_ptr<const void> pause_cleanup() const {
     const std::lock_guard lock(mutex_);
     return pause_token_;

@@ -80,7 +80,8 @@ class StoreCompactor {
     thread_.join();
   }
 
-  // Compacts all rows that RocksDB has now, and then calls `done`. The callback must not call this object.
+  // Compacts all rows that RocksDB has now, and then calls `done`. The callback must not call this
+  // object.
   void compact_all(DoneCallback done) {
     const std::lock_guard lock(requests_mutex_);
     if (is_stopping_) return done(Error{kStoppingMessage});
@@ -89,8 +90,8 @@ class StoreCompactor {
   }
 
   // Returns how long `group` must pause after applying `size_bytes` of changes, so that compactions
-  // can catch up. Throttling starts at 64 MB/s with kLevel0SlowdownTrigger tables in level 0, and the pause
-  // doubles with every four further tables.
+  // can catch up. Throttling starts at 64 MB/s with kLevel0SlowdownTrigger tables in level 0, and
+  // the pause doubles with every four further tables.
   [[nodiscard]] static std::chrono::microseconds apply_delay_for(const StoreGroup& group,
                                                                  std::uint64_t size_bytes) {
     if (!has_compaction_backlog(group)) return {};
@@ -331,7 +332,8 @@ class StoreCompactor {
     complete_requests(std::exchange(running_request_count_, 0),
                       is_complete ? Result<void>{} : Error{last_error_});
   }
-  // Completes the `count` oldest compact_all() requests with `result`. The caller holds requests_mutex_.
+  // Completes the `count` oldest compact_all() requests with `result`. The caller holds
+  // requests_mutex_.
   void complete_requests(std::size_t count, const Result<void>& result) {
     for (; count != 0 && !compact_all_requests_.empty(); --count) {
       compact_all_requests_.front()(result);
@@ -346,7 +348,8 @@ class StoreCompactor {
   // Only the compaction thread uses these members.
   std::array<GroupProgress, kMaxGroups> progress_by_group_;
   std::string last_error_;
-  // The number of compact_all() requests, at the front of `compact_all_requests_`, that are being served.
+  // The number of compact_all() requests, at the front of `compact_all_requests_`, that are being
+  // served.
   std::size_t running_request_count_ = 0;
   std::uint64_t last_seen_sequence_ = 0;  // RocksDB's sequence number, to detect writes
   Clock::time_point last_data_change_at_;

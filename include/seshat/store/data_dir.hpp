@@ -156,8 +156,8 @@ class DataDir {
     if (status.ok()) return {};
     return Error{"the data directory " + path_ + " can't be created: " + status.ToString()};
   }
-  // Returns an error if the directory is unreadable, was marked by mark_unusable(), or has unknown files
-  // instead of a node's data.
+  // Returns an error if the directory is unreadable, was marked by mark_unusable(), or has unknown
+  // files instead of a node's data.
   [[nodiscard]] Result<void> check_contents() {
     bool is_directory = false;
     if (env_->IsDirectory(path_, &is_directory).ok() && !is_directory) {

@@ -67,7 +67,8 @@ class StoreDatabase {
   // The column families of one Raft group, with their options and compaction filter inputs.
   struct GroupColumnFamilies {
     rocksdb::ColumnFamilyHandle* log = nullptr;
-    // The column family with the state machine's data; null once release_data_family() has taken it.
+    // The column family with the state machine's data; null once release_data_family() has taken
+    // it.
     rocksdb::ColumnFamilyHandle* rows = nullptr;
     rocksdb::ColumnFamilyOptions log_options;
     rocksdb::ColumnFamilyOptions rows_options;
@@ -434,8 +435,8 @@ inline Result<void> StoreDatabase::open_data_dir() {
                             : DataDir::open(*options_.env, options_.data_dir);
   if (!dir) return dir.error();
   data_dir_.emplace(std::move(*dir));
-  // The synced sequence file is created before the database. If only the database exists, the file was
-  // lost.
+  // The synced sequence file is created before the database. If only the database exists, the file
+  // was lost.
   if (data_dir_->has_database() &&
       options_.env->FileExists(data_dir_->synced_sequence_file_path()).IsNotFound()) {
     return Error{data_dir_->synced_sequence_file_path() + " is missing, so lost data in " +
@@ -491,9 +492,9 @@ StoreDatabase::list_family_descriptors() {
   return descriptors;
 }
 
-// Returns the entry of families_by_group_ for `id`, and creates it if needed. Each group has its own
-// compaction filters, because a Redis database number may be abandoned in one group and still in
-// use in another.
+// Returns the entry of families_by_group_ for `id`, and creates it if needed. Each group has its
+// own compaction filters, because a Redis database number may be abandoned in one group and still
+// in use in another.
 inline StoreDatabase::GroupColumnFamilies& StoreDatabase::add_group(GroupId id) {
   std::unique_ptr<GroupColumnFamilies>& entry = families_by_group_.at(id.value);
   if (entry) return *entry;

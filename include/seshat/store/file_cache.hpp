@@ -57,8 +57,8 @@ namespace file_cache_detail {
   return rocksdb::status_to_io_status(rocksdb::Status::Incomplete());
 }
 
-// A table file whose reads obey NonblockingReadScope. It replaces RocksDB's own class, which hides the
-// file descriptor that preadv2() needs.
+// A table file whose reads obey NonblockingReadScope. It replaces RocksDB's own class, which hides
+// the file descriptor that preadv2() needs.
 class TableFile final : public rocksdb::FSRandomAccessFile {
  public:
   TableFile(int file, std::string path) : fd_(file), path_(std::move(path)) {}
@@ -118,7 +118,8 @@ class TableFile final : public rocksdb::FSRandomAccessFile {
   const std::string path_;
 };
 
-// A RocksDB file system whose table reads can fail instead of waiting for the disk (NonblockingReadScope).
+// A RocksDB file system whose table reads can fail instead of waiting for the disk
+// (NonblockingReadScope).
 class TableFileSystem final : public rocksdb::FileSystemWrapper {
  public:
   TableFileSystem() : FileSystemWrapper(rocksdb::FileSystem::Default()) {}

@@ -40,8 +40,8 @@ namespace seshat {
 class DataGeneration {
  public:
   // Wraps the column family `family` and takes ownership of its handle. The state machine's
-  // metadata row (kMachineStateRowKey) is pinned in the row cache, because INFO reads it and can't wait
-  // for the disk.
+  // metadata row (kMachineStateRowKey) is pinned in the row cache, because INFO reads it and can't
+  // wait for the disk.
   DataGeneration(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
                  std::size_t row_cache_size_bytes, ReadTier nonblocking_read_mode,
                  ColumnFamilyMap::OnCorruption on_damage)
@@ -63,9 +63,9 @@ class DataGeneration {
   // Returns the buffer of applied changes that are not in RocksDB yet.
   [[nodiscard]] WriteBehindBuffer& write_buffer() const { return write_buffer_; }
   [[nodiscard]] RowCache& row_cache() const { return row_cache_; }
-  // These return views of the data. memory_view() reads only process memory, file_cache_view() also reads the
-  // OS file cache, and disk_view() also reads the disk. Every view includes the write-behind buffer
-  // and the row cache.
+  // These return views of the data. memory_view() reads only process memory, file_cache_view() also
+  // reads the OS file cache, and disk_view() also reads the disk. Every view includes the
+  // write-behind buffer and the row cache.
   [[nodiscard]] const BufferedMap& memory_view() const { return memory_view_; }
   [[nodiscard]] const BufferedMap& file_cache_view() const { return file_cache_view_; }
   [[nodiscard]] const BufferedMap& disk_view() const { return disk_view_; }
@@ -116,7 +116,8 @@ class CurrentGenerationView final : public OrderedMap {
 // Returns a point-in-time view of the data in `generation`, without the changes that are not in
 // RocksDB yet; see Store::freeze(). RocksDB keeps overwritten rows while the view exists.
 // Destroying the view may delete files, so do that on a thread that may block. `hold` is a token
-// from DeadDatabaseTracker::pause_cleanup(); it keeps the rows of Redis databases that are emptied later.
+// from DeadDatabaseTracker::pause_cleanup(); it keeps the rows of Redis databases that are emptied
+// later.
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> point_in_time_view(
     rocksdb::DB& db, std::shared_ptr<const DataGeneration> generation,
     std::shared_ptr<const void> hold) {

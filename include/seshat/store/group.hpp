@@ -58,8 +58,8 @@ class StoreGroup {
     if (!state) return unusable_data_dir_error(state.error().text);
     machine = &state_machine;
     machine->on_batch_visible();
-    applied_index = written_index = durable_applied_index =
-        state->applied_index.value;  // read from disk, so durable
+    // Read from disk, so durable.
+    applied_index = written_index = durable_applied_index = state->applied_index.value;
     return restore_log(*state, tail_size_bytes);
   }
   // Reads the Raft log, term and vote from disk, and checks that they are consistent with `state`.
@@ -181,7 +181,8 @@ class StoreGroup {
   // Makes the changes in `batch` visible to readers, and records `last` as the applied index.
   void commit_batch(StoreBatch& batch, Index last) {
     batch.commit(last);
-    // Set `applied_index` first. After on_batch_visible(), a scan must see the batch's rows, and it waits only until RocksDB has the changes up to `applied_index`.
+    // Set `applied_index` first. After on_batch_visible(), a scan must see the batch's rows, and it
+    // waits only until RocksDB has the changes up to `applied_index`.
     applied_index = last.value;
     machine->on_batch_visible();
   }

@@ -118,7 +118,8 @@ class LogReader {
                  " can't be read: " + row_iterator_->status().ToString()};
   }
 
-  // The iterator points at the row decoded into `row_entries_`, or at the next row after drop_overwritten_entries().
+  // The iterator points at the row decoded into `row_entries_`, or at the next row after
+  // drop_overwritten_entries().
   std::unique_ptr<rocksdb::Iterator> row_iterator_;
   Index next_index_;
   std::vector<raft::Entry> row_entries_;
@@ -370,12 +371,13 @@ class StoreLog {
   // entries that they replace. last_index() changes at once, so the caller must write the batch.
   [[nodiscard]] rocksdb::Status append(const raft::Write& write, rocksdb::WriteBatch& batch);
   // Compacts the log: adds a record to `batch` that marks all entries up to `to` as deleted.
-  // first_index() changes at once; disk space is freed after on_compaction_durable(). Returns false if
-  // there is nothing to delete.
+  // first_index() changes at once; disk space is freed after on_compaction_durable(). Returns false
+  // if there is nothing to delete.
   [[nodiscard]] Result<bool> compact_through(Index to, rocksdb::WriteBatch& batch);
   // Empties the log by adding writes to `batch`. The log's next entry will follow `base`.
   [[nodiscard]] rocksdb::Status reset_to_snapshot(IndexAndTerm base, rocksdb::WriteBatch& batch);
-  // Allows reclaim_disk_space() to remove the entries below `first` from disk. Call it once compact_through() is durable.
+  // Allows reclaim_disk_space() to remove the entries below `first` from disk. Call it once
+  // compact_through() is durable.
   void on_compaction_durable(Index first) { durable_compacted_index_ = first.value - 1; }
   // Allows the log rows before index `first` to be removed from disk. Call it once the writes of
   // reset_to_snapshot() are durable.

@@ -318,8 +318,9 @@ class StoreBatch final : public Batch {
     disk_map_ = &disk;
     on_first_disk_read_ = std::move(on_first_disk_read);
   }
-  // Enables range scans; call enable_disk_fallback() first. Each scan calls `write_out`, which must wait
-  // until RocksDB has the changes of all earlier batches, or return false if that can't happen.
+  // Enables range scans; call enable_disk_fallback() first. Each scan calls `write_out`, which must
+  // wait until RocksDB has the changes of all earlier batches, or return false if that can't
+  // happen.
   void enable_scans(std::function<bool()> write_out) {
     wait_for_earlier_batches_ = std::move(write_out);
   }

@@ -167,7 +167,8 @@ inline constexpr std::int64_t kFileDeletionBytesPerSecond = 100 << 20;
 [[nodiscard]] inline std::shared_ptr<rocksdb::SstFileManager> make_throttled_file_manager(
     rocksdb::Env& env) {
   constexpr std::uint64_t kDeleteChunkBytes = 1 << 20;
-  // RocksDB stops throttling when the files awaiting deletion exceed this multiple of the database's size.
+  // RocksDB stops throttling when the files awaiting deletion exceed this multiple of the
+  // database's size.
   constexpr double kUnlimitedTrashRatio = 1e9;
   return std::shared_ptr<rocksdb::SstFileManager>(rocksdb::NewSstFileManager(
       &env, std::make_shared<NullLogger>(), "", kFileDeletionBytesPerSecond, true, nullptr,
@@ -189,8 +190,8 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
   std::uint64_t free_bytes = 0;
   const bool known = db.env->GetFreeSpace(options.data_dir, &free_bytes).ok();
   db.allow_fallocate = !known || free_bytes >= kMinFreeForFallocateBytes;
-  // Stop WAL recovery at the first damaged record. SyncedSequenceFile (store/wal.hpp) detects whether that
-  // loses synced data.
+  // Stop WAL recovery at the first damaged record. SyncedSequenceFile (store/wal.hpp) detects
+  // whether that loses synced data.
   db.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;
   // Flushes the recovered data before the database opens, because Raft treats its initial state as
   // durable.
@@ -207,8 +208,8 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
                           options.node_id.value % 3 * (options.write_buffer_size_bytes / 16);
   db.max_background_jobs = 3;  // a flush, a compaction, and one more if compactions fall behind
   // With unordered_write, StoreWriter's batches do not block log writes, unless a memtable or the
-  // WAL is full. The cost is that a RocksDB snapshot may contain part of a batch that is being written.
-  // Checkpoints are not affected, because they flush and wait for running batches.
+  // WAL is full. The cost is that a RocksDB snapshot may contain part of a batch that is being
+  // written. Checkpoints are not affected, because they flush and wait for running batches.
   db.unordered_write = true;
   db.max_manifest_file_size = 16 << 20;  // each flush grows the manifest; the default is 1 GB
   db.compaction_readahead_size = 256 << 10;

@@ -80,8 +80,8 @@ class PageSweeper {
   }
 
  private:
-  // The maximum number of deletion markers in `sweep_position_by_marker_`. Beyond it, the sweeper forgets them
-  // and searches the store for them instead.
+  // The maximum number of deletion markers in `sweep_position_by_marker_`. Beyond it, the sweeper
+  // forgets them and searches the store for them instead.
   static constexpr std::size_t kMaxDeletionMarkers = 20'000;
 
   // Continues the search for deletion markers, and adds them to
@@ -97,8 +97,8 @@ class PageSweeper {
     };
     return map.scan(std::exchange(search_resume_key_, {}), end, visit) == Lookup::kFound;
   }
-  // Finds up to `max_rows` rows to delete for the first collection in `sweep_position_by_marker_`, and stores
-  // them in `found`. Returns false on a read error.
+  // Finds up to `max_rows` rows to delete for the first collection in `sweep_position_by_marker_`,
+  // and stores them in `found`. Returns false on a read error.
   [[nodiscard]] bool next_rows_to_delete(const ColumnFamilyMap& map, std::size_t max_rows,
                                          collections::GarbageRows& found) {
     auto& [row, swept_until] = *sweep_position_by_marker_.begin();

@@ -105,7 +105,8 @@ class StoreQueue {
   void wake_storage_thread() {
     update_and_wake([&] { is_wake_requested_ = true; });
   }
-  // Stops the queue. wait_and_take_batch() still returns the work that was added before, and then returns false.
+  // Stops the queue. wait_and_take_batch() still returns the work that was added before, and then
+  // returns false.
   void stop() {
     update_and_wake([&] { is_stopping_ = true; });
   }

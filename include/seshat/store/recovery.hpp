@@ -43,7 +43,8 @@ class OfflineRecovery {
   // set; tests also set `options.env`.
   [[nodiscard]] static Result<StoppedNodeSummary> examine(StoreOptions options);
   // Describes a stopped node's data directory, including what a recovery would lose
-  // (StoppedNodeSummary::losses). With several shards, it applies their logs in memory to find that out.
+  // (StoppedNodeSummary::losses). With several shards, it applies their logs in memory to find that
+  // out.
   [[nodiscard]] static Result<StoppedNodeSummary> dry_run(StoreOptions options);
   // Makes the stopped node its cluster's only voter, and returns the node's new state.
   [[nodiscard]] static Result<StoppedNodeSummary> recover_as_only_voter(

@@ -294,7 +294,8 @@ class RowCache {
   const std::string uncached_prefixes_;
   std::mutex resize_mutex_;
   std::atomic<std::size_t> shard_limit_bytes_;  // memory limit of one cache shard
-  // A counter of writes. If it changes during a read from RocksDB, the row may be stale and is not cached.
+  // A counter of writes. If it changes during a read from RocksDB, the row may be stale and is not
+  // cached.
   std::atomic<std::uint64_t> write_version_{0};
   std::atomic<bool> is_full_{false};  // set once rows were evicted to make room
   std::array<Shard, kShardCount> shards_;

@@ -144,8 +144,8 @@ struct SnapshotOnDisk {
       : env(environment), path(std::move(at)) {}
   SnapshotOnDisk(const SnapshotOnDisk&) = delete;
   SnapshotOnDisk& operator=(const SnapshotOnDisk&) = delete;
-  // Deletes the files if `should_delete_files` is set. It renames the directory first, so that a partly
-  // deleted snapshot is never mistaken for a complete one.
+  // Deletes the files if `should_delete_files` is set. It renames the directory first, so that a
+  // partly deleted snapshot is never mistaken for a complete one.
   ~SnapshotOnDisk() {
     if (!should_delete_files) return;
     const std::size_t slash = path.rfind('/');

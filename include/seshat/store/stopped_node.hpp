@@ -65,7 +65,8 @@ struct StoppedNodeSummary {
   // The data that a recovery would lose. Only a dry run (RecoveryMode::kDryRun) fills `losses` and
   // `lagging_shards`.
   RecoveryLosses losses = {};
-  // The subset of `shards_without_quorum` where this node's log is behind: keys were moved between shards, and the log lacks the end of that move.
+  // The subset of `shards_without_quorum` where this node's log is behind: keys were moved between
+  // shards, and the log lacks the end of that move.
   std::vector<GroupId> lagging_shards = {};
 
   // Returns whether the node has ever received an entry of a data shard from a leader.

@@ -198,8 +198,8 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     return skip_truncation_on_error(
         FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
   }
-  // Limits preallocation to kMaxPreallocationBytes. RocksDB would reserve 70 MB for each WAL file, so a
-  // full disk would seem to have room again whenever RocksDB switched to a new file.
+  // Limits preallocation to kMaxPreallocationBytes. RocksDB would reserve 70 MB for each WAL file,
+  // so a full disk would seem to have room again whenever RocksDB switched to a new file.
   void SetPreallocationBlockSize(std::size_t size_bytes) override {
     FSWritableFileOwnerWrapper::SetPreallocationBlockSize(
         std::min(size_bytes, kMaxPreallocationBytes));

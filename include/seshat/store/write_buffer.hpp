@@ -46,8 +46,9 @@ class WriteBehindBuffer {
     std::optional<Lookup> lookup;
     std::string value;
   };
-  // Looks up all `keys` atomically. Returns false if written_batch_count() is not `expected_write_count`.
-  // The caller's RocksDB snapshot may then be too old, so the caller must retry with a new one.
+  // Looks up all `keys` atomically. Returns false if written_batch_count() is not
+  // `expected_write_count`. The caller's RocksDB snapshot may then be too old, so the caller must
+  // retry with a new one.
   [[nodiscard]] bool get_all(std::span<const std::string_view> keys,
                              std::uint64_t expected_write_count,
                              std::vector<LookupResult>& found) const {
@@ -101,9 +102,9 @@ class WriteBehindBuffer {
     is_writing_frozen_rows_ = true;
     return FrozenChanges{&frozen_rows_, last_applied_index_};
   }
-  // Drops the changes that freeze_active_rows() returned. Call it, on any thread, once they are readable in
-  // RocksDB. Their memory is reused for later changes, which saves an allocation for each key. The
-  // memory is freed when the write rate drops.
+  // Drops the changes that freeze_active_rows() returned. Call it, on any thread, once they are
+  // readable in RocksDB. Their memory is reused for later changes, which saves an allocation for
+  // each key. The memory is freed when the write rate drops.
   void release_frozen_rows() {
     RowTable done, spare;  // declared before the lock, so that they are freed after unlocking
     {

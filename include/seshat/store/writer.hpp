@@ -65,10 +65,11 @@ class StoreWriter {
   // Sets the size at which a group's buffered changes are written without waiting for the interval.
   // Any thread may call it.
   void set_write_threshold_bytes(std::size_t limit_bytes) { write_threshold_bytes_ = limit_bytes; }
-  // Returns the value for set_write_threshold_bytes() that keeps unwritten changes within `size_bytes` of
-  // memory, including the batch that is being written.
+  // Returns the value for set_write_threshold_bytes() that keeps unwritten changes within
+  // `size_bytes` of memory, including the batch that is being written.
   [[nodiscard]] static constexpr std::size_t write_threshold_for_memory(std::size_t size_bytes) {
-    // The changes can fill three places at once: both tables of the WriteBehindBuffer, and a WriteBatch.
+    // The changes can fill three places at once: both tables of the WriteBehindBuffer, and a
+    // WriteBatch.
     return size_bytes / (3 * kMaxBufferGrowthFactor);
   }
 
@@ -100,9 +101,9 @@ class StoreWriter {
     return group.data.current()->write_buffer().active_bytes() >=
            kMaxBufferGrowthFactor * write_threshold_bytes_;
   }
-  // Waits until the write-behind buffer of `group` has room. It relies on on_entries_applied() to have
-  // requested the write that empties the buffer. If large writes arrive faster than RocksDB flushes
-  // them, it also waits for a flush.
+  // Waits until the write-behind buffer of `group` has room. It relies on on_entries_applied() to
+  // have requested the write that empties the buffer. If large writes arrive faster than RocksDB
+  // flushes them, it also waits for a flush.
   void wait_for_buffer_space(StoreDatabase& database, StoreGroup& group) {
     if (database.would_overfill_memtables(group.changed_bytes) && write_changes_and_wait(group)) {
       database.try_flush_memtables({&group.data.current()->column_family()});
@@ -162,7 +163,8 @@ class StoreWriter {
   }
 
  private:
-  // While the previous batch is written, the buffer may grow to this multiple of the write threshold.
+  // While the previous batch is written, the buffer may grow to this multiple of the write
+  // threshold.
   static constexpr std::size_t kMaxBufferGrowthFactor = 4;
   // An upper bound for the bytes that a WriteBatch adds to each row's key and value.
   static constexpr std::size_t kRowOverheadBytes = 16;
@@ -196,8 +198,8 @@ class StoreWriter {
   std::mutex mutex_;  // guards the rest, and the groups' is_writing_batch and is_sweeping_pages
   std::condition_variable state_changed_;
   bool are_waits_cancelled_ = false;
-  // The number of write_changes_and_wait() calls that are waiting to run their callback. No write batch starts
-  // until this number is 0.
+  // The number of write_changes_and_wait() calls that are waiting to run their callback. No write
+  // batch starts until this number is 0.
   std::size_t waiting_callback_count_ = 0;
   ThreadPool writer_thread_;
 };

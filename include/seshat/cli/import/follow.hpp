@@ -94,7 +94,9 @@ class ContinuousImport {
     return source_.connect_to_masters(replication_positions_);
   }
 
-  // Starts a new import, or takes over an unfinished import that is recorded in the cluster. The last batch of a killed importer may still arrive and conflict with the takeover. The takeover is then retried.
+  // Starts a new import, or takes over an unfinished import that is recorded in the cluster. The
+  // last batch of a killed importer may still arrive and conflict with the takeover. The takeover
+  // is then retried.
   [[nodiscard]] CommandOutcome start_or_take_over() {
     if (Result<void> opened = target_.open(); !opened) return to_outcome(opened);
     if (Result<void> empty = are_all_shards_importing() ? Result<void>() : require_empty_target();
@@ -586,7 +588,8 @@ inline CommandOutcome finish_import(const Options& options, std::ostream& err,
     has_skipped_data = has_skipped_data || shard.progress.has_skipped_data;
   }
   if (has_skipped_data) text += ", but --skip-unsupported has left some out";
-  // Delete the shards' import progress records. The --follow process may still update them, because even a paused master sends PINGs that advance the offsets. Retry after such a conflict.
+  // Delete the shards' import progress records. The --follow process may still update them, because
+  // even a paused master sends PINGs that advance the offsets. Retry after such a conflict.
   for (Result<void> ended; !(ended = target.write_progress_records(ImportProgress{}));) {
     if (!target.take_conflict_flag() || !target.reload_progress_records())
       return {kInProgress, ended.error().text + "; repeat the command"};

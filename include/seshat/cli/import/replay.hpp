@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cli/import/replay.hpp - decides how to replay each command that a Redis master replicates.
 //
-// A master replicates only commands that changed data. For a script, it replicates the script's writes. The commands are deterministic: the master replaces relative times with absolute ones, and random choices with their outcome.
+// A master replicates only commands that changed data. For a script, it replicates the script's
+// writes. The commands are deterministic: the master replaces relative times with absolute ones,
+// and random choices with their outcome.
 //
 // Threads: any; these are pure functions.
 #ifndef SESHAT_CLI_IMPORT_REPLAY_HPP
@@ -39,8 +41,8 @@ struct ReplayAction {
 
 namespace detail {
 
-// Removes the option `name` and the `value_count` arguments after it from `words`. The search starts at
-// index `from`, and skips each option in `skipped_options` along with its one argument.
+// Removes the option `name` and the `value_count` arguments after it from `words`. The search
+// starts at index `from`, and skips each option in `skipped_options` along with its one argument.
 inline void remove_option(Words& words, std::size_t from, std::string_view name,
                           std::size_t value_count, const Words& skipped_options) {
   for (std::size_t i = from; i + value_count < words.size(); ++i) {

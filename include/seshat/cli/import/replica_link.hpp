@@ -206,7 +206,8 @@ class ReplicaLink {
     return sent || ok_or_record_error(sent.error());
   }
 
-  // Returns whether `result` is a success. On failure, stores the error and `code` in `link_error_`.
+  // Returns whether `result` is a success. On failure, stores the error and `code` in
+  // `link_error_`.
   [[nodiscard]] bool ok_or_record_error(const Result<void>& result, ExitCode code = kNotReachable) {
     if (!result)
       link_error_ = {code, "the replication from " + master_.address_text() +

@@ -126,8 +126,8 @@ class ServerKeyScanner final : public backup::RecordSource {
     }
   }
 
-  // Returns the scan position from which resume_scan_at() can resume. Call it only after all keys of
-  // the last SCAN reply were read. The result is empty at the end of a database.
+  // Returns the scan position from which resume_scan_at() can resume. Call it only after all keys
+  // of the last SCAN reply were read. The result is empty at the end of a database.
   [[nodiscard]] std::string scan_position() const {
     return scan_cursor_ == "0" ? "" : databases_[database_index_].name() + ":" + scan_cursor_;
   }
@@ -186,7 +186,9 @@ class ServerKeyScanner final : public backup::RecordSource {
     return current_master().call(words, timeout_ms_);
   }
 
-  // Reads the current master's databases, run id and functions. If the source is a Seshat node, two commands are sent first. READONLY lets a follower answer. SESHAT.FORWARD makes SCAN also cover the shards that the node does not lead.
+  // Reads the current master's databases, run id and functions. If the source is a Seshat node, two
+  // commands are sent first. READONLY lets a follower answer. SESHAT.FORWARD makes SCAN also cover
+  // the shards that the node does not lead.
   [[nodiscard]] Result<void> read_server_metadata() {
     if (current_master().is_seshat()) {
       for (const char* command : {"READONLY", "SESHAT.FORWARD"})
@@ -240,9 +242,9 @@ class ServerKeyScanner final : public backup::RecordSource {
     return replies ? std::move(replies) : make_read_error(replies.error().text);
   }
 
-  // Returns each key's expiry time in Unix milliseconds: -1 if the key never expires, kTtlOfMissingKey
-  // if the key does not exist. Servers before Redis 7 lack PEXPIRETIME, so PTTL is used, and the
-  // times may be late by the duration of the request. Fails on an error reply.
+  // Returns each key's expiry time in Unix milliseconds: -1 if the key never expires,
+  // kTtlOfMissingKey if the key does not exist. Servers before Redis 7 lack PEXPIRETIME, so PTTL is
+  // used, and the times may be late by the duration of the request. Fails on an error reply.
   [[nodiscard]] Result<std::vector<std::int64_t>> fetch_expiry_times(
       const std::vector<std::string>& keys) {
     Result<std::vector<resp::Value>> replies = request_for_each_key(keys, "PEXPIRETIME");
@@ -268,8 +270,8 @@ class ServerKeyScanner final : public backup::RecordSource {
     return masters_[databases_[database_index_].master_index];
   }
 
-  // Sends the next SCAN, and appends the keys that it returns to `unfetched_keys_`. Returns false when all
-  // databases have been scanned.
+  // Sends the next SCAN, and appends the keys that it returns to `unfetched_keys_`. Returns false
+  // when all databases have been scanned.
   [[nodiscard]] Result<bool> read_scan_page() {
     if (std::exchange(has_scan_begun_, true) && scan_cursor_ == "0" &&
         ++database_index_ == databases_.size()) {

@@ -87,7 +87,8 @@ struct ReplicationPosition {
   std::uint32_t database = 0;  // the database that the stream has selected at `offset`
 
   // Returns whether replication from `master` can resume at this position. The master must have the
-  // same replication history up to this offset, and its backlog must still contain all later writes.
+  // same replication history up to this offset, and its backlog must still contain all later
+  // writes.
   [[nodiscard]] bool can_resume_from(const MasterConnection& master) const {
     const std::uint64_t end = replication_id == master.info_value("master_replid")
                                   ? master.replication_offset() + 1
@@ -97,7 +98,9 @@ struct ReplicationPosition {
   }
   // Returns whether it is safe to replace the imported keys with a new copy from `master`. That is
   // unsafe if the master has a different replication history, or has restarted from an older RDB
-  // file. Both a restart and a failover change the replication id, but the backlog tells them apart. A promoted replica keeps its backlog from before the change; a restarted master does not.
+  // file. Both a restart and a failover change the replication id, but the backlog tells them
+  // apart. A promoted replica keeps its backlog from before the change; a restarted master does
+  // not.
   [[nodiscard]] bool is_safe_to_recopy_from(const MasterConnection& master) const {
     const std::uint64_t end = master.info_number("second_repl_offset");
     const bool is_older = replication_id == master.info_value("master_replid2") && offset >= end &&
@@ -190,7 +193,8 @@ class ImportSource {
   }
 
   // Returns what the operator must do before pausing `master`, or an empty string if pausing is
-  // safe. Sentinel treats a paused master as dead and promotes a replica. The import would then miss the writes to that replica.
+  // safe. Sentinel treats a paused master as dead and promotes a replica. The import would then
+  // miss the writes to that replica.
   [[nodiscard]] std::string why_unsafe_to_pause(const MasterConnection& master) const {
     if (master.info_value("cluster_enabled") == "1") return {};
     const auto listeners = master.call({"PUBSUB", "NUMSUB", "__sentinel__:hello"}, timeout_ms_);

@@ -4,7 +4,8 @@
 //   queue_command() ──> shard's queue ── flush() ──> SESHAT.IMPORT APPLY (kv/commands/import.hpp)
 //
 // Each shard's progress record says up to which offset it has applied the writes of each master.
-// After a crash, these offsets may differ between shards. Replication then resumes from the lowest offset, and writes that a shard has already applied are not sent to it again.
+// After a crash, these offsets may differ between shards. Replication then resumes from the lowest
+// offset, and writes that a shard has already applied are not sent to it again.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_IMPORT_TARGET_HPP
@@ -152,7 +153,8 @@ class ImportTarget {
   }
 
   // Ends the import with an error if slots or databases have moved between shards since open().
-  // This can happen because the cluster allows moves until every shard has stored an import progress record.
+  // This can happen because the cluster allows moves until every shard has stored an import
+  // progress record.
   [[nodiscard]] Result<void> check_shard_map_unchanged() {
     const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
@@ -238,7 +240,8 @@ class ImportTarget {
   }
 
   // Sends the queued commands to the shards. Each shard advances its replication position for
-  // `master` to at least `reached`. Pass a null `reached` during the initial copy, which has no positions.
+  // `master` to at least `reached`. Pass a null `reached` during the initial copy, which has no
+  // positions.
   [[nodiscard]] Result<void> flush(std::size_t master = 0,
                                    const ReplicationPosition* reached = nullptr) {
     queued_command_count_ = queued_bytes_ = 0;
@@ -321,7 +324,8 @@ class ImportTarget {
     return {};
   }
 
-  // Queues the command `args` for the shard at `index`. Skips the command if the shard's replication offset shows that it was already applied.
+  // Queues the command `args` for the shard at `index`. Skips the command if the shard's
+  // replication offset shows that it was already applied.
   [[nodiscard]] Result<void> queue_for_shard(std::size_t index, Args args,
                                              const WriteOrigin& origin) {
     Shard& shard = shards_[index];

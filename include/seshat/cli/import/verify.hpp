@@ -3,8 +3,9 @@
 //
 //   records of each side ──> a digest for each key ──> 128 temporary files, by the hash of the key
 //
-// The files are then compared one at a time. Keys and fields that expire before the comparison ends are ignored. So is state that Redis does not always send to its replicas: idle consumers, the counters and
-// times of deliveries, and the cached count of a HyperLogLog.
+// The files are then compared one at a time. Keys and fields that expire before the comparison ends
+// are ignored. So is state that Redis does not always send to its replicas: idle consumers, the
+// counters and times of deliveries, and the cached count of a HyperLogLog.
 //
 // Memory:  the names and digests in one file, about 1/128 of all keys.
 // Threads: every function blocks its caller.

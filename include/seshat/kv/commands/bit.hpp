@@ -88,7 +88,8 @@ inline std::optional<std::uint64_t> find_bit(std::string_view data, BitRange ran
 }
 
 // Reads `range` of the string in chunks, and calls visit(data, bits, base) for each chunk until
-// `visit` returns false. `data` begins at bit `base` of the string, and `bits` is relative to `base`.
+// `visit` returns false. `data` begins at bit `base` of the string, and `bits` is relative to
+// `base`.
 template <class Visit>
 void for_each_bit_chunk(String& text, BitRange range, Visit visit) {
   constexpr std::uint64_t kChunkBits = 4 * String::kPageBytes * 8;

@@ -165,7 +165,9 @@ class CollectionReader {
   // Opens the collection stored in `value`, and adds `key` to `opened_keys_`.
   template <ValueType kType>
   Contents<kType>* add(std::string_view key, const StoredValue& value);
-  // Opens a hash whose fields can expire. The key may change before the clock is read, so finish() must recheck the key. finish() always rechecks if `opened_keys_` has two or more items, and this function adds an extra item for the expiry times.
+  // Opens a hash whose fields can expire. The key may change before the clock is read, so finish()
+  // must recheck the key. finish() always rechecks if `opened_keys_` has two or more items, and
+  // this function adds an extra item for the expiry times.
   [[nodiscard]] std::shared_ptr<Hash> open_hash_with_expiry(std::string_view key,
                                                             const StoredValue& value) {
     const ReadTimes times = call_.times();
@@ -244,7 +246,8 @@ class ChangedValue {
  public:
   // Opens the collection at `key`. If the key has another type, writes the WRONGTYPE error.
   ChangedValue(WriteCall& call, std::string_view key);
-  // Selects the constructor that discards the key's old value, whatever its type. The new collection starts empty and has no expiry time.
+  // Selects the constructor that discards the key's old value, whatever its type. The new
+  // collection starts empty and has no expiry time.
   struct ReplaceTag {};
   ChangedValue(WriteCall& call, std::string_view key, ReplaceTag) : call_(call), key_(key) {
     open({});

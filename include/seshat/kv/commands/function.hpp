@@ -104,8 +104,8 @@ struct CompiledLibrary {
 #ifdef SESHAT_WITH_LUA
 
 // Runs a library's code to find the functions that it registers. Returns nullopt after writing an
-// error reply, or if this node can't apply the entry now. If `call.is_validating()`, it checks only the
-// header, and always returns nullopt.
+// error reply, or if this node can't apply the entry now. If `call.is_validating()`, it checks only
+// the header, and always returns nullopt.
 inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::string_view code) {
   script::Interpreter& lua = script_commands::thread_interpreter();
   if (!lua.init_error().empty()) {
@@ -280,7 +280,8 @@ inline Lookup read_all_libraries(const ReadCall& call, std::vector<FunctionLibra
   return ReadCall::to_read_result(lookup);
 }
 
-// Calls visit(code) for each library until `visit` returns false. If a library was replaced after `libraries` was read, returns kNotInMemory so that the command runs again.
+// Calls visit(code) for each library until `visit` returns false. If a library was replaced after
+// `libraries` was read, returns kNotInMemory so that the command runs again.
 template <class Visit>
 Lookup for_each_library_code(const ReadCall& call, const std::vector<FunctionLibrary>& libraries,
                              Visit visit) {

@@ -539,7 +539,8 @@ inline constexpr auto kTable = with_default_group("geo", std::to_array<Command>(
      .complexity = "O(M log N) where N is the size of the set and M the number of members returned",
      .summary = "Returns the longitude and latitude of members", .arguments = "key [member ...]",
      .resp2 = Resp2Conversion::kNullArrays},
-    {.name = "georadius", .write = &write_with_constants<run_search_as_write, SearchVariant::kRadius, parse_georadius>,
+    {.name = "georadius",
+     .write = &write_with_constants<run_search_as_write, SearchVariant::kRadius, parse_georadius>,
      .arity = -6, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "RO access", 0, 0, 6},
      .since = "3.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -547,14 +548,16 @@ inline constexpr auto kTable = with_default_group("geo", std::to_array<Command>(
      .arguments = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
          "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC] "
          "[store: STORE key | STOREDIST key]"},
-    {.name = "georadius_ro", .read = &read_with_constants<run_search_as_read, SearchVariant::kRadiusReadOnly,
+    {.name = "georadius_ro",
+     .read = &read_with_constants<run_search_as_read, SearchVariant::kRadiusReadOnly,
      parse_georadius>, .arity = -6, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds the members within a distance from a point",
      .arguments = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
          "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC]"},
-    {.name = "georadiusbymember", .write = &write_with_constants<run_search_as_write, SearchVariant::kRadius,
+    {.name = "georadiusbymember",
+     .write = &write_with_constants<run_search_as_write, SearchVariant::kRadius,
      parse_georadiusbymember>, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RO access", 0, 0, 5}, .since = "3.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -562,14 +565,16 @@ inline constexpr auto kTable = with_default_group("geo", std::to_array<Command>(
      .arguments = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
          "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC] "
          "[store: STORE key | STOREDIST key]"},
-    {.name = "georadiusbymember_ro", .read = &read_with_constants<run_search_as_read, SearchVariant::kRadiusReadOnly,
+    {.name = "georadiusbymember_ro",
+     .read = &read_with_constants<run_search_as_read, SearchVariant::kRadiusReadOnly,
      parse_georadiusbymember>, .arity = -5, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds the members within a distance from another member",
      .arguments = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
          "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC]"},
-    {.name = "geosearch", .read = &read_with_constants<run_search_as_read, SearchVariant::kSearch, parse_geosearch>,
+    {.name = "geosearch",
+     .read = &read_with_constants<run_search_as_read, SearchVariant::kSearch, parse_geosearch>,
      .arity = -7, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "6.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -578,7 +583,8 @@ inline constexpr auto kTable = with_default_group("geo", std::to_array<Command>(
          "latitude=double)) (by: (circle: BYRADIUS radius=double (unit: M | KM | FT | MI)) | (box: "
          "BYBOX width=double height=double (unit: M | KM | FT | MI))) [order: ASC | DESC] [count: "
          "COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]"},
-    {.name = "geosearchstore", .write = &write_with_constants<run_search_as_write, SearchVariant::kSearchStore,
+    {.name = "geosearchstore",
+     .write = &write_with_constants<run_search_as_write, SearchVariant::kSearchStore,
      parse_geosearch>, .arity = -8, .flags = kWrite | kDenyOom, .keys = {1, 2, 1, "OW update"},
      .since = "6.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "

@@ -92,8 +92,8 @@ struct DegreeRange {
   double max = 0;
 };
 
-// One cell of a geohash grid, which has 2^`precision` columns and as many rows. A longitude of exactly
-// 180 degrees falls into an extra column after the last one.
+// One cell of a geohash grid, which has 2^`precision` columns and as many rows. A longitude of
+// exactly 180 degrees falls into an extra column after the last one.
 struct Cell {
   std::uint32_t column = 0;
   std::uint32_t row = 0;
@@ -152,7 +152,8 @@ inline double latitude_distance_m(double from, double to) {
   return kEarthRadiusMeters * std::abs(to * kRadiansPerDegree - from * kRadiansPerDegree);
 }
 
-// Returns the precision (Cell::precision) of a grid whose cells are about as large as the search area.
+// Returns the precision (Cell::precision) of a grid whose cells are about as large as the search
+// area.
 inline int precision_for_radius(double radius_m, double latitude) {
   constexpr double kHalfEquatorMeters = 20037726.37;
   if (radius_m == 0) return kMaxPrecision;

@@ -141,8 +141,8 @@ inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, Ti
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Sets the expiry time of hash fields to `expires_at_ms`, or makes the fields persistent if `expires_at_ms` is
-// nullopt. A time in the past deletes the fields.
+// Sets the expiry time of hash fields to `expires_at_ms`, or makes the fields persistent if
+// `expires_at_ms` is nullopt. A time in the past deletes the fields.
 class FieldExpiryUpdate {
  public:
   FieldExpiryUpdate(WriteCall& call, ChangedHash& hash, std::optional<std::uint64_t> expires_at_ms)
@@ -284,20 +284,22 @@ inline void hsetex(WriteCall& call) {
 
 // clang-format off
 inline constexpr auto kExpiryTable = with_default_group("hash", std::to_array<Command>({
-    {.name = "hexpire", .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kSeconds>, .arity = -6,
-     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
+    {.name = "hexpire", .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kSeconds>,
+     .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
+     .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in seconds from now",
      .arguments = "key seconds [condition: NX | XX | GT | LT] (FIELDS fields: numfields field "
          "...)"},
-    {.name = "hexpireat", .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kAtSeconds>,
-     .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
-     .since = "7.4.0",
+    {.name = "hexpireat",
+     .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kAtSeconds>, .arity = -6,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in seconds since 1970",
      .arguments = "key unix-time-seconds [condition: NX | XX | GT | LT] (FIELDS fields: "
          "numfields field ...)"},
-    {.name = "hexpiretime", .read = &read_with_constants<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>,
+    {.name = "hexpiretime",
+     .read = &read_with_constants<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns when fields expire, in seconds since 1970",
@@ -318,26 +320,28 @@ inline constexpr auto kExpiryTable = with_default_group("hash", std::to_array<Co
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Removes the time to live of fields",
      .arguments = "key (FIELDS fields: numfields field ...)"},
-    {.name = "hpexpire", .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kMilliseconds>,
-     .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
-     .since = "7.4.0",
+    {.name = "hpexpire",
+     .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kMilliseconds>, .arity = -6,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in milliseconds from now",
      .arguments = "key milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: numfields "
          "field ...)"},
-    {.name = "hpexpireat", .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kAtMilliseconds>,
+    {.name = "hpexpireat",
+     .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kAtMilliseconds>,
      .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
      .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in milliseconds since 1970",
      .arguments = "key unix-time-milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: "
          "numfields field ...)"},
-    {.name = "hpexpiretime", .read = &read_with_constants<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>,
-     .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
+    {.name = "hpexpiretime",
+     .read = &read_with_constants<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>, .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns when fields expire, in milliseconds since 1970",
      .arguments = "key (FIELDS fields: numfields field ...)"},
-    {.name = "hpttl", .read = &read_with_constants<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kMilliseconds>,
+    {.name = "hpttl",
+     .read = &read_with_constants<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kMilliseconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns the time to live of fields in milliseconds",
@@ -349,8 +353,9 @@ inline constexpr auto kExpiryTable = with_default_group("hash", std::to_array<Co
      .arguments = "key [condition: FNX | FXX] [expiration: EX seconds | PX milliseconds | EXAT "
          "unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] (FIELDS fields: "
          "numfields (data: field value) ...)"},
-    {.name = "httl", .read = &read_with_constants<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kSeconds>, .arity = -5,
-     .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
+    {.name = "httl",
+     .read = &read_with_constants<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kSeconds>,
+     .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns the time to live of fields in seconds",
      .arguments = "key (FIELDS fields: numfields field ...)"},

@@ -236,8 +236,8 @@ inline std::uint8_t read_dense_register(std::string_view registers, std::size_t 
   return static_cast<std::uint8_t>(two_bytes >> bit % 8 & 63U);
 }
 
-// sigma_correction() and tau_correction() compute the correction terms of Ertl's estimator (arXiv:1702.01284).
-// Each sums a series until the result no longer changes.
+// sigma_correction() and tau_correction() compute the correction terms of Ertl's estimator
+// (arXiv:1702.01284). Each sums a series until the result no longer changes.
 inline double sigma_correction(double x) {
   if (x == 1) return std::numeric_limits<double>::infinity();
   double sum = x;

@@ -139,8 +139,8 @@ inline constexpr auto kImportSubcommands = with_default_group("server", std::to_
      .summary = "Applies such a batch to one database, while clients use the others",
      .arguments = "slot expected-mark next-mark database [(command: db count word ...) ...]",
      .access_scope = AccessScope::kSlot, .first_version = ClusterVersion::k1_1},
-    {.name = "seshat.import|mark", .read = &reply_import_progress, .arity = 3, .flags = kImportFlags, .since = "1.0.0",
-     .complexity = "O(1)",
+    {.name = "seshat.import|mark", .read = &reply_import_progress, .arity = 3,
+     .flags = kImportFlags, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns how far `seshat import --follow` has come in a shard",
      .arguments = "slot", .access_scope = AccessScope::kSlot},
 }));

@@ -37,8 +37,8 @@ namespace seshat::key_commands {
 using arguments::kNotAnInteger;
 using arguments::kSyntaxError;
 
-// The exclusive upper bound of key positions. A position (ValueRowKeyParts::slot_and_hash) combines a key's
-// slot and hash, and defines the order of a scan.
+// The exclusive upper bound of key positions. A position (ValueRowKeyParts::slot_and_hash) combines
+// a key's slot and hash, and defines the order of a scan.
 inline constexpr std::uint64_t kScanPositionLimit = std::uint64_t{kSlotCount} << 48;
 
 // Layout of a SCAN cursor. A cursor stays below 2^53, because many clients keep it in a double:
@@ -75,7 +75,8 @@ struct DecodedCursor {
   [[nodiscard]] std::uint64_t bucket_index() const { return position / kPositionsPerBucket; }
 };
 
-// Builds the SCAN cursor from a bucket index and a part of that bucket. If the index is past the last bucket, returns 0 to end the scan.
+// Builds the SCAN cursor from a bucket index and a part of that bucket. If the index is past the
+// last bucket, returns 0 to end the scan.
 inline std::uint64_t encode_cursor(std::uint64_t bucket, std::uint64_t part) {
   if (bucket >= kScanBucketCount) return 0;
   return ((bucket << kBucketPartBits | part) << kCursorMagicBits) | kCursorMagic;
@@ -103,23 +104,25 @@ inline std::uint64_t bucket_part_of(std::string_view key) {
   return ((hash ^ hash >> 32) * kSplitmix64Step) >> (64 - kBucketPartBits);
 }
 
-// Selects the storage rows of one database during a scan. Row keys identify the database by its storage number, which SWAPDB or FLUSHDB may have changed since the request arrived. So the scan
+// Selects the storage rows of one database during a scan. Row keys identify the database by its
+// storage number, which SWAPDB or FLUSHDB may have changed since the request arrived. So the scan
 // first reads the number from the stored MachineState, in the same snapshot as the other rows.
 class DatabaseRowFilter {
  public:
   DatabaseRowFilter(std::uint32_t database, std::uint64_t from, std::uint64_t to)
       : database_(database), first_position_(from), end_position_(to) {}
 
-  // Sets the database's storage number, for callers that already know it. Returns the row key at which to start the scan.
+  // Sets the database's storage number, for callers that already know it. Returns the row key at
+  // which to start the scan.
   [[nodiscard]] std::string start_with_database_number(std::uint32_t number) {
     database_number_ = number;
     return first_row_key_at(number, first_position_);
   }
 
   enum class RowKind : std::uint8_t { kInRange, kSkip, kEnd, kDamaged };
-  // Decides how the scan treats the storage row `row`. If the row holds a wanted key, fills `key_parts`
-  // and returns kInRange. If the scan should jump ahead, sets `skip_to` to the next row key to read
-  // and returns kSkip.
+  // Decides how the scan treats the storage row `row`. If the row holds a wanted key, fills
+  // `key_parts` and returns kInRange. If the scan should jump ahead, sets `skip_to` to the next row
+  // key to read and returns kSkip.
   [[nodiscard]] RowKind classify_row(std::string_view row, std::string_view record,
                                      ValueRowKeyParts& key_parts, std::string& skip_to) {
     if (!database_number_) return read_database_number(row, record, skip_to);
@@ -175,8 +178,8 @@ class DatabaseRowFilter {
   std::optional<std::uint32_t> database_number_;  // the database's storage number
 };
 
-// Charges the cost of a scan to the work limit of the enclosing transaction or script. charge_row() and
-// charge_scan_end() return false once the limit is exceeded.
+// Charges the cost of a scan to the work limit of the enclosing transaction or script. charge_row()
+// and charge_scan_end() return false once the limit is exceeded.
 class ScanWorkMeter {
  public:
   ScanWorkMeter(const ReadCall& call, std::uint64_t from)
@@ -342,8 +345,8 @@ struct ScanPage {
 
 // Collects the keys for one SCAN reply in `page`, until COUNT keys were examined or the reply is
 // full. It stops only between buckets (groups of keys that share a slot and a hash prefix). If the
-// first bucket exceeds kMaxUnsplitBucketRows, it adds no keys and sets `needs_parts`: the caller must
-// then use scan_bucket_part().
+// first bucket exceeds kMaxUnsplitBucketRows, it adds no keys and sets `needs_parts`: the caller
+// must then use scan_bucket_part().
 inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, ScanPage& page,
                                  bool& needs_parts) {
   std::uint64_t bucket = kScanBucketCount;  // the current bucket; kScanBucketCount: none yet
@@ -510,14 +513,17 @@ inline constexpr auto kScanTable = with_default_group("generic", std::to_array<C
     {.name = "keys", .read = &keys, .arity = 2, .flags = kReadOnly | kDangerous,
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Lists the keys that match a pattern", .arguments = "pattern",
-     .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase, .merge = ReplyMergePolicy::kConcatenate},
+     .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase,
+     .merge = ReplyMergePolicy::kConcatenate},
     {.name = "randomkey", .read = &randomkey, .arity = 1, .flags = kReadOnly,
      .since = "1.0.0", .complexity = "O(1)", .summary = "Returns a random key",
-     .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase, .merge = ReplyMergePolicy::kRandom},
+     .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase,
+     .merge = ReplyMergePolicy::kRandom},
     {.name = "scan", .read = &scan, .arity = -2, .flags = kReadOnly, .since = "2.8.0",
      .complexity = "O(1) for each call", .summary = "Lists keys in several steps",
      .arguments = "cursor [MATCH pattern] [COUNT count] [TYPE@6.0.0 type]",
-     .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase, .merge = ReplyMergePolicy::kCursor},
+     .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase,
+     .merge = ReplyMergePolicy::kCursor},
 }));
 // clang-format on
 

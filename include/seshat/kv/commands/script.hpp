@@ -245,7 +245,8 @@ inline Lookup script_exists(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// SCRIPT KILL always fails with NOTBUSY. A runaway script is stopped by a limit on Lua instructions, so that it ends at the same instruction on every node.
+// SCRIPT KILL always fails with NOTBUSY. A runaway script is stopped by a limit on Lua
+// instructions, so that it ends at the same instruction on every node.
 inline Lookup script_kill(const ReadCall& /*call*/, resp::Writer& reply) {
   reply.error("NOTBUSY No scripts in execution right now.");
   return Lookup::kFound;
@@ -259,17 +260,18 @@ inline constexpr auto kScriptCommands = with_default_group("scripting", std::to_
      .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
      .summary = "Tells which scripts EVALSHA would find", .arguments = "sha1 ...",
      .access_scope = AccessScope::kStoredScripts, .merge = ReplyMergePolicy::kLogicalAnd},
-    {.name = "script|flush", .write = &script_flush, .arity = -2, .flags = kWrite | kNoScript | kScripting,
-     .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
-     .summary = "Removes all scripts", .arguments = "[async@6.2.0: ASYNC | SYNC]",
-     .access_scope = AccessScope::kEverything},
+    {.name = "script|flush", .write = &script_flush, .arity = -2,
+     .flags = kWrite | kNoScript | kScripting, .since = "2.6.0",
+     .complexity = "O(N) where N is the number of scripts", .summary = "Removes all scripts",
+     .arguments = "[async@6.2.0: ASYNC | SYNC]", .access_scope = AccessScope::kEverything},
     {.name = "script|kill", .read = &script_kill, .arity = 2,
      .flags = kReadOnly | kNoScript | kNoMulti | kAllowBusy, .since = "2.6.0", .complexity = "O(1)",
      .summary = "Always an error: scripts end by themselves"},
     {.name = "script|load", .write = &script_load, .arity = 3,
      .flags = kWrite | kNoScript | kStale | kScripting, .since = "2.6.0",
      .complexity = "O(N) where N is the length of the script",
-     .summary = "Stores a script for EVALSHA", .arguments = "script", .access_scope = AccessScope::kStoredScripts},
+     .summary = "Stores a script for EVALSHA", .arguments = "script",
+     .access_scope = AccessScope::kStoredScripts},
 }));
 
 inline constexpr auto kTable = with_default_group("scripting", std::to_array<Command>({

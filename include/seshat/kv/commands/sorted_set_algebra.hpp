@@ -285,8 +285,8 @@ inline void store_set_operation(WriteCall& call, SetOperation operation) {
 inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
   SetOperationQuery query;
   query.operation = SetOperation::kIntersection;
-  // ZINTERCARD ignores scores. Aggregating by MIN rather than SUM lets open_input_sets() skip repeated
-  // keys.
+  // ZINTERCARD ignores scores. Aggregating by MIN rather than SUM lets open_input_sets() skip
+  // repeated keys.
   query.aggregate = Aggregate::kMin;
   Args options;
   if (!parse_input_keys(call.args.subspan(1), call.args[0], query, options, reply)) {
@@ -308,17 +308,19 @@ inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
 
 // clang-format off
 inline constexpr auto kSetOperationTable = with_default_group("sorted-set", std::to_array<Command>({
-    {.name = "zdiff", .read = &read_with_constants<reply_set_operation, SetOperation::kDifference>, .arity = -3,
-     .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
-     .complexity = "O(N log N) where N is the number of members of all sets",
+    {.name = "zdiff", .read = &read_with_constants<reply_set_operation, SetOperation::kDifference>,
+     .arity = -3, .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1},
+     .since = "6.2.0", .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members of the first sorted set that no other one has",
      .arguments = "numkeys key ... [WITHSCORES]", .resp2 = Resp2Conversion::kFlatPairs},
-    {.name = "zdiffstore", .write = &write_with_constants<store_set_operation, SetOperation::kDifference>, .arity = -4,
+    {.name = "zdiffstore",
+     .write = &write_with_constants<store_set_operation, SetOperation::kDifference>, .arity = -4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members of the first sorted set that no other one has",
      .arguments = "destination numkeys key ..."},
-    {.name = "zinter", .read = &read_with_constants<reply_set_operation, SetOperation::kIntersection>, .arity = -3,
+    {.name = "zinter",
+     .read = &read_with_constants<reply_set_operation, SetOperation::kIntersection>, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that all sorted sets have",
@@ -329,19 +331,21 @@ inline constexpr auto kSetOperationTable = with_default_group("sorted-set", std:
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Counts the members that all sorted sets have",
      .arguments = "numkeys key ... [LIMIT limit]"},
-    {.name = "zinterstore", .write = &write_with_constants<store_set_operation, SetOperation::kIntersection>,
-     .arity = -4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
+    {.name = "zinterstore",
+     .write = &write_with_constants<store_set_operation, SetOperation::kIntersection>, .arity = -4,
+     .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members that all sorted sets have",
      .arguments = "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | "
          "MIN | MAX]"},
-    {.name = "zunion", .read = &read_with_constants<reply_set_operation, SetOperation::kUnion>, .arity = -3,
-     .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
-     .complexity = "O(N log N) where N is the number of members of all sets",
+    {.name = "zunion", .read = &read_with_constants<reply_set_operation, SetOperation::kUnion>,
+     .arity = -3, .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1},
+     .since = "6.2.0", .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that any sorted set has",
      .arguments = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
          "[WITHSCORES]", .resp2 = Resp2Conversion::kFlatPairs},
-    {.name = "zunionstore", .write = &write_with_constants<store_set_operation, SetOperation::kUnion>, .arity = -4,
+    {.name = "zunionstore",
+     .write = &write_with_constants<store_set_operation, SetOperation::kUnion>, .arity = -4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members that any sorted set has",

@@ -413,8 +413,8 @@ class PendingEntryClaimer {
   [[nodiscard]] BufferedArray& claimed_entries() { return claimed_entries_; }
 
   enum class Result : std::uint8_t { kClaimed, kSkipped, kDeleted };
-  // Tries to claim entry `id`. `pending_entry` is its record in the pending entries list (PEL), if any.
-  // If the entry was deleted from the stream, removes it from the PEL and returns kDeleted.
+  // Tries to claim entry `id`. `pending_entry` is its record in the pending entries list (PEL), if
+  // any. If the entry was deleted from the stream, removes it from the PEL and returns kDeleted.
   Result claim(const StreamId& id, const std::optional<PendingEntry>& pending_entry) {
     const auto fields = stream_.fields_of(id);
     if (!fields) {
@@ -624,8 +624,8 @@ inline void xautoclaim(WriteCall& call) {
     const auto pending = next_pending_batch(*group, *start_id, std::min(attempts, kBatchSize));
     start_id.reset();
     for (const auto& [id, entry] : pending) {
-      // next_pending_batch() returns one entry more than a full batch. Leave that entry for the next
-      // batch.
+      // next_pending_batch() returns one entry more than a full batch. Leave that entry for the
+      // next batch.
       const bool starts_next_batch = &id == &pending.back().first && pending.size() > kBatchSize;
       if (starts_next_batch || !may_continue()) {
         start_id = id;
@@ -699,7 +699,8 @@ inline constexpr auto kTable = with_default_group("stream", std::to_array<Comman
          "is one",
      .arguments = "(GROUP group_consumer: group consumer) [COUNT count] [BLOCK milliseconds] "
          "[NOACK] (STREAMS streams: key ... id ...)", .block_timeout = &stream_arguments::block_timeout_ms,
-     .consumer_group_of = &stream_arguments::consumer_group_of, .resp2 = Resp2Conversion::kPairsByKey},
+     .consumer_group_of = &stream_arguments::consumer_group_of,
+     .resp2 = Resp2Conversion::kPairsByKey},
 }));
 // clang-format on
 

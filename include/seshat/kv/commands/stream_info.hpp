@@ -67,7 +67,8 @@ inline std::optional<XpendingQuery> parse_xpending_query(Args args, resp::Writer
   return query;
 }
 
-// A pending entry identifies its consumer by number; this class looks up the consumer's name. It caches the last name, because consecutive pending entries often have the same consumer.
+// A pending entry identifies its consumer by number; this class looks up the consumer's name. It
+// caches the last name, because consecutive pending entries often have the same consumer.
 class ConsumerNameCache {
  public:
   explicit ConsumerNameCache(ConsumerGroup& group) : group_(group) {}

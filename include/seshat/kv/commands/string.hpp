@@ -593,8 +593,8 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
         texts.emplace_back(value != nullptr ? value->data : std::string_view());
         return true;
       });
-  // visit_string_values() stops early if the enclosing transaction exceeds its limit. The reply is not used
-  // in that case, so do not write it.
+  // visit_string_values() stops early if the enclosing transaction exceeds its limit. The reply is
+  // not used in that case, so do not write it.
   if (lookup != Lookup::kFound || texts.size() < 2) return lookup;
   if (call.budget.must_finish_quickly &&
       !CommonSubsequence::is_quick_to_compute(texts[0], texts[1]))
@@ -630,9 +630,9 @@ inline constexpr auto kTable = with_default_group("string", std::to_array<Comman
     {.name = "append", .write = &append, .arity = 3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Appends to a value", .arguments = "key value"},
-    {.name = "decr", .write = &write_with_constants<increment_by, -1>, .arity = 2, .flags = kWrite | kDenyOom | kFast,
-     .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Subtracts 1 from a number", .arguments = "key"},
+    {.name = "decr", .write = &write_with_constants<increment_by, -1>, .arity = 2,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0",
+     .complexity = "O(1)", .summary = "Subtracts 1 from a number", .arguments = "key"},
     {.name = "decrby", .write = &decrby, .arity = 3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Subtracts from a number", .arguments = "key decrement"},
@@ -662,9 +662,9 @@ inline constexpr auto kTable = with_default_group("string", std::to_array<Comman
      .flags = kWrite | kDenyOom | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access update"},
      .since = "1.0.0", .complexity = "O(1)", .summary = "Gets the value of a key and sets another",
      .arguments = "key value"},
-    {.name = "incr", .write = &write_with_constants<increment_by, 1>, .arity = 2, .flags = kWrite | kDenyOom | kFast,
-     .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Adds 1 to a number", .arguments = "key"},
+    {.name = "incr", .write = &write_with_constants<increment_by, 1>, .arity = 2,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0",
+     .complexity = "O(1)", .summary = "Adds 1 to a number", .arguments = "key"},
     {.name = "incrby", .write = &incrby, .arity = 3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Adds to a number", .arguments = "key increment"},
@@ -679,7 +679,8 @@ inline constexpr auto kTable = with_default_group("string", std::to_array<Comman
     {.name = "mget", .read = &mget, .arity = -2, .flags = kReadOnly | kFast | kReturnsValues,
      .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys", .summary = "Gets the values of keys",
-     .arguments = "key ...", .access_scope = AccessScope::kEachKey, .merge = ReplyMergePolicy::kByKey},
+     .arguments = "key ...", .access_scope = AccessScope::kEachKey,
+     .merge = ReplyMergePolicy::kByKey},
     {.name = "mset", .write = &mset, .arity = -3, .flags = kWrite | kDenyOom,
      .keys = {1, -1, 2, "OW update"}, .since = "1.0.1",
      .complexity = "O(N) where N is the number of keys",
@@ -697,7 +698,8 @@ inline constexpr auto kTable = with_default_group("string", std::to_array<Comman
      .complexity = "O(N) where N is the number of keys",
      .summary = "Sets the values of keys if none of them exists",
      .arguments = "(key_value: key value) ..."},
-    {.name = "psetex", .write = &write_with_constants<set_with_expiry, ExpireTimeArgument::Kind::kMilliseconds>,
+    {.name = "psetex",
+     .write = &write_with_constants<set_with_expiry, ExpireTimeArgument::Kind::kMilliseconds>,
      .arity = 4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.6.0",
      .complexity = "O(1)",
      .summary = "Sets the value of a key and when it expires, in milliseconds",
@@ -709,8 +711,9 @@ inline constexpr auto kTable = with_default_group("string", std::to_array<Comman
          "ifne-value] [GET@6.2.0] [expiration: EX@2.6.12 seconds | PX@2.6.12 milliseconds | "
          "EXAT@6.2.0 unix-time-seconds | PXAT@6.2.0 unix-time-milliseconds | KEEPTTL@6.0.0]",
      .plain_operation = OperationType::kSet},
-    {.name = "setex", .write = &write_with_constants<set_with_expiry, ExpireTimeArgument::Kind::kSeconds>, .arity = 4,
-     .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.0.0",
+    {.name = "setex",
+     .write = &write_with_constants<set_with_expiry, ExpireTimeArgument::Kind::kSeconds>,
+     .arity = 4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.0.0",
      .complexity = "O(1)", .summary = "Sets the value of a key and when it expires, in seconds",
      .arguments = "key seconds value"},
     {.name = "setnx", .write = &setnx, .arity = 3, .flags = kWrite | kDenyOom | kFast,

@@ -102,7 +102,8 @@ template <class Answer>
 // stored in pages is assembled first, and passed as a plain string.
 template <class Visit>
 [[nodiscard]] Lookup visit_string_values(const ReadCall& call, Args keys, Visit visit) {
-  // Pages can't be read during get_all(). Once the callback meets a paged string, it only records the version of that key and of all later keys. The loop below then reads their values.
+  // Pages can't be read during get_all(). Once the callback meets a paged string, it only records
+  // the version of that key and of all later keys. The loop below then reads their values.
   std::size_t next = 0;
   std::vector<std::optional<Index>> versions;  // each key's mod_index; nullopt: the key is absent
   Lookup lookup = call.get_all(keys, [&](const StoredValue* value) -> bool {
@@ -159,7 +160,8 @@ class ChangedString {
     const std::uint64_t min_written_bytes =
         keys_.written_bytes() + string_->size() - original_size_bytes_;
     const std::string data = string_->save(keys_.rows());
-    // Pages of zeros take no storage, but they do take space in backups. To keep one script from creating terabytes of zeros, charge all growth of the string to the log entry's memory limit.
+    // Pages of zeros take no storage, but they do take space in backups. To keep one script from
+    // creating terabytes of zeros, charge all growth of the string to the log entry's memory limit.
     if (string_->is_paged())
       keys_.count_written_bytes(min_written_bytes -
                                 std::min(min_written_bytes, keys_.written_bytes()));

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/access_state.hpp - checks that a shard owns a request's keys and that none is locked.
+// seshat/kv/shards/access_state.hpp - checks that a shard owns a request's keys and that none is
+// locked.
 //
 //   a log entry or a read ──> its ReadWriteSet ──> ShardAccessState
 //                                                    ├─> kAllowed: the request runs

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/access_state_writer.hpp - updates and stores a shard's key locks and key ownership.
+// seshat/kv/shards/access_state_writer.hpp - updates and stores a shard's key locks and key
+// ownership.
 //
 // Threads: the thread that applies entries, except published_state().
 #ifndef SESHAT_KV_SHARDS_ACCESS_STATE_WRITER_HPP

@@ -226,7 +226,9 @@ struct CommitStepApplier {
     return Outcome{};
   }
 
-  // Executes a prepared transaction after its commit. The transaction must not fail now, but it may need more work than in the prepare phase, to store scripts that were deleted in between. Its limits are therefore raised.
+  // Executes a prepared transaction after its commit. The transaction must not fail now, but it may
+  // need more work than in the prepare phase, to store scripts that were deleted in between. Its
+  // limits are therefore raised.
   [[nodiscard]] Result<Outcome> run_prepared_transaction(TransactionId id) {
     constexpr std::uint64_t kBudgetMultiplier = 64;
     std::string bytes;

@@ -141,7 +141,8 @@ class MoveStepApplier {
     return found != ownership_.counts.end() ? *found
                                             : ownership_.counts.emplace_back(KeyCount{database});
   }
-  // Writes or erases a row that the source shard has sent. The database number in the row key is replaced by this shard's number for that database.
+  // Writes or erases a row that the source shard has sent. The database number in the row key is
+  // replaced by this shard's number for that database.
   void receive_row(MovedRow& row) {
     const std::uint32_t number = state_.databases.storage_number(row.database);
     if (const std::optional<ValueRowKeyParts> place = parse_value_row_key(row.key)) {

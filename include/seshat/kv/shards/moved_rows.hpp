@@ -337,8 +337,8 @@ class LuaCodeScanner {
 };
 
 // A Batch wrapper that records writes to keys while this node sends them to another shard. It keeps
-// only the last value of each row. The move fails at kMaxRecordedBytes of changes, but the sender blocks
-// access to the keys long before that.
+// only the last value of each row. The move fails at kMaxRecordedBytes of changes, but the sender
+// blocks access to the keys long before that.
 class ChangeRecorder final : public Batch, public KeyObserver {
  public:
   // The size limit for recorded changes. The key move fails if they exceed it.

@@ -56,7 +56,8 @@ class ShardReconciler {
   // and aborts the others. Also records which transactions were partly lost.
   [[nodiscard]] Result<void> resolve_transactions();
   // Assigns each slot and database to the shard that has the newest complete copy of its keys. Also
-  // raises the map's epoch above every epoch that a shard knows, and fills RecoveryPlan::recovered_groups.
+  // raises the map's epoch above every epoch that a shard knows, and fills
+  // RecoveryPlan::recovered_groups.
   [[nodiscard]] Result<void> assign_keys();
 
  private:
@@ -93,7 +94,8 @@ class ShardReconciler {
     bool is_committed = false;
     std::uint64_t time_ms = 0;
     std::set<GroupId> shards;  // the shards that take part in the transaction
-    // The shards whose part of the transaction has survived. Each shard maps to the first Redis key of its part, or to an empty list if the part only reads.
+    // The shards whose part of the transaction has survived. Each shard maps to the first Redis key
+    // of its part, or to an empty list if the part only reads.
     std::map<GroupId, std::vector<std::string>> surviving_parts;
     std::set<GroupId> finished_shards;
   };

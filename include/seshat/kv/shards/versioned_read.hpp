@@ -50,7 +50,8 @@ namespace seshat::versioned_read {
   return Lookup::kFound;
 }
 
-// Executes SESHAT.VERSIONED. The reply is an array that starts with the version. If the wrapped command reads each key independently, as MGET does, its reply follows the version.
+// Executes SESHAT.VERSIONED. The reply is an array that starts with the version. If the wrapped
+// command reads each key independently, as MGET does, its reply follows the version.
 inline Lookup read_with_version(const ReadCall& call, resp::Writer& reply) {
   std::uint64_t version = 0;
   if (const Lookup lookup = compute_keys_version(call, version); lookup != Lookup::kFound)

@@ -286,7 +286,8 @@ inline std::string_view denial_reason_name(DenialReason denial) {
   return denial == DenialReason::kKey ? "key" : "channel";
 }
 
-// Adds a denied request to ACL LOG. `context` says where the command ran, such as "lua". If `context` is empty, the session's state determines it.
+// Adds a denied request to ACL LOG. `context` says where the command ran, such as "lua". If
+// `context` is empty, the session's state determines it.
 inline void log_denial(ServerControl& server, const Session& session, const AclCheckResult& verdict,
                        const Command& command, Args args, std::string_view context = {}) {
   const std::string_view object =
@@ -295,7 +296,9 @@ inline void log_denial(ServerControl& server, const Session& session, const AclC
                                   session.user, context);
 }
 
-// Adds an entry to ACL LOG if a script failed for lack of permission. Only the replicas that ran the script know which call was denied. So the entry names the command that started the script, such as EVAL.
+// Adds an entry to ACL LOG if a script failed for lack of permission. Only the replicas that ran
+// the script know which call was denied. So the entry names the command that started the script,
+// such as EVAL.
 inline void log_script_denial(ServerControl& server, const Session& session, const Command& command,
                               std::string_view error) {
   const DenialReason denial = script_commands::denial_from_error(error);
@@ -318,8 +321,8 @@ inline std::string no_permission_error(const Session& session, const AclCheckRes
 
 // clang-format off
 inline constexpr auto kAclCommands = std::to_array<Command>({
-    {.name = "acl|cat", .local = &cat, .arity = -2, .flags = kNoScriptLoadingStale, .group = "server",
-     .since = "6.0.0", .complexity = "O(N) where N is the number of commands",
+    {.name = "acl|cat", .local = &cat, .arity = -2, .flags = kNoScriptLoadingStale,
+     .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Lists the categories of commands, or the commands of one",
      .arguments = "[categoryname]"},
     {.name = "acl|deluser", .local = &reject_user_change, .arity = -3,
@@ -331,15 +334,16 @@ inline constexpr auto kAclCommands = std::to_array<Command>({
      .group = "server", .since = "7.0.0", .complexity = "O(1)",
      .summary = "Tells whether a user may run a command, without running it",
      .arguments = "username command [arg ...]"},
-    {.name = "acl|genpass", .local = &gen_pass, .arity = -2, .flags = kNoScriptLoadingStale, .group = "server",
-     .since = "6.0.0", .complexity = "O(1)", .summary = "Makes a random password",
-     .arguments = "[bits=integer]"},
+    {.name = "acl|genpass", .local = &gen_pass, .arity = -2, .flags = kNoScriptLoadingStale,
+     .group = "server", .since = "6.0.0", .complexity = "O(1)",
+     .summary = "Makes a random password", .arguments = "[bits=integer]"},
     {.name = "acl|getuser", .local = &get_user, .arity = 3, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of rules of the user", .summary = "Describes a user",
      .arguments = "username"},
-    {.name = "acl|list", .local = &list_users_with_rules, .arity = 2, .flags = kNoScript | kOperatorFlags,
-     .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of users",
+    {.name = "acl|list", .local = &list_users_with_rules, .arity = 2,
+     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "6.0.0",
+     .complexity = "O(N) where N is the number of users",
      .summary = "Lists the users with their rules, as in client.acl_file"},
     {.name = "acl|load", .local = &load, .arity = 2, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "6.0.0",
@@ -357,11 +361,13 @@ inline constexpr auto kAclCommands = std::to_array<Command>({
      .complexity = "O(N) where N is the number of rules",
      .summary = "Creates or changes a user of the cluster", .arguments = "username [rule ...]",
      .kind = CommandKind::kChangeUsers},
-    {.name = "acl|users", .local = &list_user_names, .arity = 2, .flags = kNoScript | kOperatorFlags,
-     .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of users",
+    {.name = "acl|users", .local = &list_user_names, .arity = 2,
+     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "6.0.0",
+     .complexity = "O(N) where N is the number of users",
      .summary = "Lists the names of the users"},
-    {.name = "acl|whoami", .local = &who_am_i, .arity = 2, .flags = kNoScriptLoadingStale, .group = "server",
-     .since = "6.0.0", .complexity = "O(1)", .summary = "Returns the user of this connection"},
+    {.name = "acl|whoami", .local = &who_am_i, .arity = 2, .flags = kNoScriptLoadingStale,
+     .group = "server", .since = "6.0.0", .complexity = "O(1)",
+     .summary = "Returns the user of this connection"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
     {.name = "acl", .arity = -2, .group = "server", .since = "6.0.0",

@@ -82,7 +82,8 @@ inline void members(const LocalCall& call) {
     reply.field("incarnation", to_padded_hex(member.info.incarnation));
     reply.field("joined-at-ms", member.info.joined_at_ms);
     reply.field("max-record-version", member.info.max_record_version);
-    // Despite its name, this field holds the capability bits. The name is kept for compatibility with release 1.0.
+    // Despite its name, this field holds the capability bits. The name is kept for compatibility
+    // with release 1.0.
     reply.field("max-operation-version", member.info.capabilities);
     detail::write_boolean_field(reply, "connected", member.connected);
     detail::write_boolean_field(reply, "self", member.is_self);
@@ -337,7 +338,8 @@ inline std::optional<std::string> parse_node_request(Args args, AdminAction acti
 
 }  // namespace detail
 
-// Each function below parses one command, such as SESHAT.LEAVE, into `request`. It returns an error text, or nullopt on success.
+// Each function below parses one command, such as SESHAT.LEAVE, into `request`. It returns an error
+// text, or nullopt on success.
 inline std::optional<std::string> parse_leave(Args args, AdminRequest& request) {
   return detail::parse_node_request(args, AdminAction::kLeave, true, request);
 }
@@ -561,8 +563,8 @@ inline constexpr auto kTraceCommands = std::to_array<Command>({
      .summary = "Traces the next request of this connection, and returns the id of the trace"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
-    {.name = "seshat.backup", .local = &reply_backup_syntax_error, .arity = 2, .flags = kClusterAdminFlags | kNoMulti,
-     .group = "server", .since = "1.0.0",
+    {.name = "seshat.backup", .local = &reply_backup_syntax_error, .arity = 2,
+     .flags = kClusterAdminFlags | kNoMulti, .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys, for all calls together",
      .summary = "Reads all keys as they were at one moment, in several steps",
      .arguments = "(step: BEGIN | USERS | READ | DONE | END)", .kind = CommandKind::kBackup},
@@ -570,8 +572,9 @@ inline constexpr auto kTable = std::to_array<Command>({
      .group = "server", .since = "1.1.0",
      .complexity = "O(N) where N is the size of the data, in the background",
      .summary = "Frees the disk space of deleted data on this node"},
-    {.name = "seshat.forward", .local = &forward, .arity = 1, .flags = kConnectionFlags | kNoScript | kFast,
-     .group = "connection", .since = "1.0.0", .complexity = "O(1)",
+    {.name = "seshat.forward", .local = &forward, .arity = 1,
+     .flags = kConnectionFlags | kNoScript | kFast, .group = "connection", .since = "1.0.0",
+     .complexity = "O(1)",
      .summary = "Forwards the requests of this connection to their leaders, instead of MOVED"},
     {.name = "seshat.leave", .admin = &parse_leave, .arity = -2, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",

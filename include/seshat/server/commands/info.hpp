@@ -332,7 +332,8 @@ inline void cluster_slots(const LocalCall& call) {
   for (const auto& [range, shard] : ranges) {
     auto nodes = detail::reachable_nodes(topology, *shard);
     // List the master as its own replica, because phpredis would otherwise wait forever for a
-    // replica to read from. However, the duplicate makes node-redis lose track of the master. So omit it for newer libraries, which send CLIENT SETINFO and need no replica.
+    // replica to read from. However, the duplicate makes node-redis lose track of the master. So
+    // omit it for newer libraries, which send CLIENT SETINFO and need no replica.
     if (shard->is_placed && call.session.lib_name.empty()) nodes.push_back(nodes.front());
     reply.array(2 + nodes.size());
     reply.integer(range.first);

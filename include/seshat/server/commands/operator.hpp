@@ -232,7 +232,9 @@ inline void time(const LocalCall& call) {
 
 // Returns how many followers have all committed entries, for WAIT. With several shards, the result
 // is the minimum over the shards that the client has written to, or over all shards if the client
-// has written nothing. Only a shard's leader knows the count. For other shards, this function assumes a bare majority. Returns nullopt if there is only one shard and this node does not lead it.
+// has written nothing. Only a shard's leader knows the count. For other shards, this function
+// assumes a bare majority. Returns nullopt if there is only one shard and this node does not lead
+// it.
 inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call) {
   // The smallest count of caught-up replicas among the shards checked so far.
   std::optional<std::size_t> lowest;
@@ -358,8 +360,9 @@ inline void replconf(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-// Refuses SYNC from a Redis replica. Seshat does not stream the writes that follow the copy, so a replica would
-// request a full copy again and again. After REPLCONF rdb-only 1, Executor handles SYNC instead.
+// Refuses SYNC from a Redis replica. Seshat does not stream the writes that follow the copy, so a
+// replica would request a full copy again and again. After REPLCONF rdb-only 1, Executor handles
+// SYNC instead.
 inline void sync(const LocalCall& call) {
   call.reply().error(
       "ERR a node of Seshat can't have replicas that are Redis servers; for a copy of its keys, "
@@ -377,8 +380,8 @@ inline constexpr auto kConfigCommands = std::to_array<Command>({
     {.name = "config|resetstat", .local = &config_reset_stat, .arity = 2,
      .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.0.0", .complexity = "O(1)",
      .summary = "Resets the statistics of INFO"},
-    {.name = "config|rewrite", .local = &config_rewrite, .arity = 2, .flags = kNoScript | kOperatorFlags,
-     .group = "server", .since = "2.8.0", .complexity = "O(1)",
+    {.name = "config|rewrite", .local = &config_rewrite, .arity = 2,
+     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.8.0", .complexity = "O(1)",
      .summary = "Always fails, because nodes do not write their configuration file"},
     {.name = "config|set", .local = &config_set, .arity = -4, .flags = kNoScript | kOperatorFlags,
      .group = "server", .since = "2.0.0", .complexity = "O(N) where N is the number of settings",
@@ -386,21 +389,23 @@ inline constexpr auto kConfigCommands = std::to_array<Command>({
      .arguments = "(parameter_value: parameter value) ..."},
 });
 inline constexpr auto kLatencyCommands = std::to_array<Command>({
-    {.name = "latency|doctor", .local = &latency_doctor, .arity = 2, .flags = kNoScript | kOperatorFlags,
-     .group = "server", .since = "2.8.13", .complexity = "O(1)", .summary = "Reports slow events"},
+    {.name = "latency|doctor", .local = &latency_doctor, .arity = 2,
+     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.8.13",
+     .complexity = "O(1)", .summary = "Reports slow events"},
     {.name = "latency|histogram", .local = &latency_histogram, .arity = -2,
      .flags = kOperatorFlags | kNoScript, .group = "server", .since = "7.0.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Shows how long the calls of commands took", .arguments = "[command ...]"},
     {.name = "latency|history", .local = &latency_history, .arity = 3,
-     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.8.13", .complexity = "O(1)",
-     .summary = "Lists the slow occurrences of an event", .arguments = "event"},
-    {.name = "latency|latest", .local = &latency_latest, .arity = 2, .flags = kNoScript | kOperatorFlags,
-     .group = "server", .since = "2.8.13", .complexity = "O(1)",
-     .summary = "Lists the latest slow occurrence of each event"},
-    {.name = "latency|reset", .local = &latency_reset, .arity = -2, .flags = kNoScript | kOperatorFlags,
-     .group = "server", .since = "2.8.13", .complexity = "O(1)", .summary = "Removes slow events",
-     .arguments = "[event ...]"},
+     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.8.13",
+     .complexity = "O(1)", .summary = "Lists the slow occurrences of an event",
+     .arguments = "event"},
+    {.name = "latency|latest", .local = &latency_latest, .arity = 2,
+     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.8.13",
+     .complexity = "O(1)", .summary = "Lists the latest slow occurrence of each event"},
+    {.name = "latency|reset", .local = &latency_reset, .arity = -2,
+     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.8.13",
+     .complexity = "O(1)", .summary = "Removes slow events", .arguments = "[event ...]"},
 });
 inline constexpr auto kModuleCommands = std::to_array<Command>({
     {.name = "module|list", .local = &module_list, .arity = 2, .flags = kAdmin | kNoScript,
@@ -436,15 +441,15 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "module", .arity = -2, .group = "server", .since = "4.0.0",
      .complexity = "Depends on subcommand.", .summary = "A container for commands about modules",
      .subcommands = kModuleCommands},
-    {.name = "monitor", .local = &monitor, .arity = 1, .flags = kNoScript | kOperatorFlags | kNoMulti,
-     .group = "server", .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Shows the requests that clients send to this node"},
+    {.name = "monitor", .local = &monitor, .arity = 1,
+     .flags = kNoScript | kOperatorFlags | kNoMulti, .group = "server", .since = "1.0.0",
+     .complexity = "O(1)", .summary = "Shows the requests that clients send to this node"},
     {.name = "replconf", .local = &replconf, .arity = -1,
-     .flags = kDangerous | kNoScript | kOperatorFlags | kAllowBusy, .group = "server", .since = "3.0.0",
-     .complexity = "O(1)", .summary = "Prepares SYNC"},
+     .flags = kDangerous | kNoScript | kOperatorFlags | kAllowBusy, .group = "server",
+     .since = "3.0.0", .complexity = "O(1)", .summary = "Prepares SYNC"},
     {.name = "shutdown", .local = &shutdown, .arity = -1,
-     .flags = kNoScript | kOperatorFlags | kNoMulti | kAllowBusy, .group = "server", .since = "1.0.0",
-     .complexity = "Waits for work in progress", .summary = "Stops this node",
+     .flags = kNoScript | kOperatorFlags | kNoMulti | kAllowBusy, .group = "server",
+     .since = "1.0.0", .complexity = "Waits for work in progress", .summary = "Stops this node",
      .arguments = "[nosave_save: NOSAVE | SAVE] [NOW@7.0.0] [FORCE@7.0.0] [ABORT@7.0.0]"},
     {.name = "slowlog", .arity = -2, .group = "server", .since = "2.2.12",
      .complexity = "Depends on subcommand.",

@@ -140,8 +140,9 @@ inline const PubSubSubcommand* find_pubsub_subcommand(Args args) {
   return found == kSubcommandSpecs.end() ? nullptr : &*found;
 }
 
-// Adds another node's subscriber counts to `counts`. `text` is the result of handle_subscriber_count_rpc() on that node.
-// Malformed text is ignored, because that node may run a different release.
+// Adds another node's subscriber counts to `counts`. `text` is the result of
+// handle_subscriber_count_rpc() on that node. Malformed text is ignored, because that node may run
+// a different release.
 inline void add_remote_counts(std::string_view text, SubscriberCounts& counts) {
   resp::ReplyParser parser;
   if (parser.parse(text) != resp::Status::kComplete) return;

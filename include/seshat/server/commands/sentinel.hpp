@@ -272,8 +272,9 @@ inline void my_id(const LocalCall& call) {
 
 // clang-format off
 inline constexpr auto kSentinelCommands = std::to_array<Command>({
-    {.name = "sentinel|ckquorum", .local = &check_quorum, .arity = 3, .flags = kNoScriptLoadingStale,
-     .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
+    {.name = "sentinel|ckquorum", .local = &check_quorum, .arity = 3,
+     .flags = kNoScriptLoadingStale, .group = "sentinel", .since = "2.8.4",
+     .complexity = "O(N) where N is the number of nodes",
      .summary = "Checks whether a majority of the nodes is connected", .arguments = "master-name"},
     {.name = "sentinel|get-master-addr-by-name", .local = &get_master_address, .arity = 3,
      .flags = kNoScriptLoadingStale, .group = "sentinel", .since = "2.8.4",
@@ -285,8 +286,9 @@ inline constexpr auto kSentinelCommands = std::to_array<Command>({
     {.name = "sentinel|masters", .local = &masters, .arity = 2, .flags = kNoScriptLoadingStale,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
      .summary = "Describes the leader, once for each of client.master_names"},
-    {.name = "sentinel|myid", .local = &my_id, .arity = 2, .flags = kNoScriptLoadingStale, .group = "sentinel",
-     .since = "6.2.0", .complexity = "O(1)", .summary = "Gets the id of this node"},
+    {.name = "sentinel|myid", .local = &my_id, .arity = 2, .flags = kNoScriptLoadingStale,
+     .group = "sentinel", .since = "6.2.0", .complexity = "O(1)",
+     .summary = "Gets the id of this node"},
     {.name = "sentinel|replicas", .local = &replicas, .arity = 3, .flags = kNoScriptLoadingStale,
      .group = "sentinel", .since = "5.0.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the followers", .arguments = "master-name"},
@@ -299,8 +301,9 @@ inline constexpr auto kSentinelCommands = std::to_array<Command>({
      .summary = "Lists the followers", .arguments = "master-name"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
-    {.name = "role", .local = &role, .arity = 1, .flags = kNoScriptLoadingStale | kFast | kDangerous,
-     .group = "server", .since = "2.8.12", .complexity = "O(1)",
+    {.name = "role", .local = &role, .arity = 1,
+     .flags = kNoScriptLoadingStale | kFast | kDangerous, .group = "server", .since = "2.8.12",
+     .complexity = "O(1)",
      .summary = "Tells whether this node leads, and which nodes follow or lead it"},
     {.name = "sentinel", .arity = -2, .group = "sentinel", .since = "2.8.4",
      .complexity = "Depends on subcommand.",

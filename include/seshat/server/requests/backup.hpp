@@ -58,7 +58,8 @@ class SyncRdbEncoder {
   }
 
  private:
-  // The end-of-file marker. A stored value that contained the marker would make the file appear to end early, so the marker is random.
+  // The end-of-file marker. A stored value that contained the marker would make the file appear to
+  // end early, so the marker is random.
   const std::string eof_marker_ = random_id();
   std::string pending_output_;  // output that encode_records() has not returned yet
   backup::RdbWriter writer_;
@@ -103,8 +104,8 @@ class BackupSession {
     }
   }
 
-  // Starts a backup for SYNC. On success, `reply` stays empty, and the caller must call send_next_rdb_chunk()
-  // for as long as is_sending_rdb() returns true.
+  // Starts a backup for SYNC. On success, `reply` stays empty, and the caller must call
+  // send_next_rdb_chunk() for as long as is_sending_rdb() returns true.
   void begin_rdb_transfer(QueuedReply& reply, const Done& done) {
     begin_backup(
         reply,
@@ -158,7 +159,8 @@ class BackupSession {
           done();
         });
   }
-  // Ends this connection's backup. From cluster version 1.1 on, the cluster also records when the backup was taken.
+  // Ends this connection's backup. From cluster version 1.1 on, the cluster also records when the
+  // backup was taken.
   void record_completed_backup(QueuedReply& reply, const Done& done) {
     const auto answer = [&reply, done](const CallReply& noted) {
       resp::Writer writer = reply.writer();

@@ -164,9 +164,9 @@ class Executor {
     reply.remove_suffix(2);
     requests_.reply_error("EXECABORT Transaction discarded because of: " + std::string(reply));
   }
-  // Returns whether SYNC is sending an RDB file. During the transfer, call send_next_rdb_chunk() whenever
-  // all replies are complete and the output buffer has room. The connection is closed when the file
-  // has been sent.
+  // Returns whether SYNC is sending an RDB file. During the transfer, call send_next_rdb_chunk()
+  // whenever all replies are complete and the output buffer has room. The connection is closed when
+  // the file has been sent.
   [[nodiscard]] bool is_sending_rdb() const { return backup_session_.is_sending_rdb(); }
   void send_next_rdb_chunk() {
     Request& request = requests_.add(nullptr, requests_.host.limits().max_value_size_bytes);

@@ -251,7 +251,9 @@ inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
   return groups;
 }
 
-// Returns the groups to which the request is broadcast. SCAN also covers shards that this node led until recently. Otherwise the client could miss such a shard: it may have finished its scan of the new leader, or not know that node. The overlap is safe, because SCAN may return a key twice.
+// Returns the groups to which the request is broadcast. SCAN also covers shards that this node led
+// until recently. Otherwise the client could miss such a shard: it may have finished its scan of
+// the new leader, or not know that node. The overlap is safe, because SCAN may return a key twice.
 inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   if (command->group == "scripting") return routing().data_groups();
   std::vector<GroupId> shards = routing().shards();
@@ -267,9 +269,9 @@ inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   return shards;
 }
 
-// Returns the shard in which SCAN continues (none if no slot is left), and sets scan_end_slot_. SCAN
-// finishes a slot range that it has begun, even if the shard's leader has changed. The cursor is
-// validated later, by the shard.
+// Returns the shard in which SCAN continues (none if no slot is left), and sets scan_end_slot_.
+// SCAN finishes a slot range that it has begun, even if the shard's leader has changed. The cursor
+// is validated later, by the shard.
 inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
   const std::optional<std::uint64_t> number = parse_number<std::uint64_t>(args[1]);
   const std::uint64_t at =
@@ -362,7 +364,10 @@ inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst) {
   refuse(written_shards_.empty() ? *worst.refusal : Refusal::kUnknown);
 }
 
-// A multi-shard read such as MGET runs in two rounds, and this function is called after each. After round one, it starts round two. After round two, it merges the values if no shard's version has changed, and otherwise locks the keys. A shard replies with [version, command's reply] in round one, and with [version] in round two.
+// A multi-shard read such as MGET runs in two rounds, and this function is called after each. After
+// round one, it starts round two. After round two, it merges the values if no shard's version has
+// changed, and otherwise locks the keys. A shard replies with [version, command's reply] in round
+// one, and with [version] in round two.
 inline void MultiShardRequest::continue_versioned_read() {
   const auto take_version = [](std::string_view& array) {
     SplitCommand::take_integer_or_length(array);

@@ -153,13 +153,15 @@ class ReadExecutor {
   }
   // Returns true if all `keys` are certainly absent, and false if any of them may exist.
   [[nodiscard]] bool are_keys_absent(const Route& route, const std::vector<std::string>& keys);
-  // Returns the numbers that identify the group's databases in row keys. Also switches the other cached pointers, such as key_access_times(), to this group.
+  // Returns the numbers that identify the group's databases in row keys. Also switches the other
+  // cached pointers, such as key_access_times(), to this group.
   [[nodiscard]] const DatabaseStorageNumbers& load_storage_numbers(GroupId group);
-  // Returns the access times of keys (OBJECT IDLETIME) in the group last passed to load_storage_numbers(), or
-  // null if they are not recorded.
+  // Returns the access times of keys (OBJECT IDLETIME) in the group last passed to
+  // load_storage_numbers(), or null if they are not recorded.
   [[nodiscard]] KeyAccessTimes* key_access_times() const { return key_access_times_; }
 
-  // Returns whether the client may WATCH more keys, and replies with an error if not. `keys` is the number of new keys.
+  // Returns whether the client may WATCH more keys, and replies with an error if not. `keys` is the
+  // number of new keys.
   [[nodiscard]] bool check_watch_allowed(std::size_t keys);
 
  private:
@@ -246,11 +248,15 @@ class ReadRequest : public Request {
   // Forwards the read to another node, which executes it and returns the reply.
   void read_remotely();
   void handle_remote_reply(std::string_view answer);
-  // Blocks a read that has found nothing. If the store does not report key changes yet, the read could miss its wake-up. In that case, commits a log entry and repeats the read. The entry can't precede the first attempt, because XREAD must resolve the id "$" without delay.
+  // Blocks a read that has found nothing. If the store does not report key changes yet, the read
+  // could miss its wake-up. In that case, commits a log entry and repeats the read. The entry can't
+  // precede the first attempt, because XREAD must resolve the id "$" without delay.
   void block_on_empty_result() {
     may_have_missed_wakeup_ ? advance_time_and_retry() : block_on_keys();
   }
-  // Finishes the request with its reply. There are two exceptions. If a blocking read has found nothing, it blocks. If WATCH needs the shard to start recording deletions, it runs again afterwards.
+  // Finishes the request with its reply. There are two exceptions. If a blocking read has found
+  // nothing, it blocks. If WATCH needs the shard to start recording deletions, it runs again
+  // afterwards.
   void finish_or_block() {
     if (is_watch() && start_recording_deletions()) return;
     if (is_blocking_command() && is_null_reply(reply)) {
@@ -320,7 +326,10 @@ inline int first_key_position(const Command& command) {
   return command.keys.first > 0 ? command.keys.first : kNoKeyPosition;
 }
 
-// Returns whether the read must see several keys atomically. This matters when a transaction locks keys after the read began. Other reads ignore such locks, and are ordered before the transaction. An atomic read can't do that, because one of its keys may already show a write that came after the transaction.
+// Returns whether the read must see several keys atomically. This matters when a transaction locks
+// keys after the read began. Other reads ignore such locks, and are ordered before the transaction.
+// An atomic read can't do that, because one of its keys may already show a write that came after
+// the transaction.
 inline bool needs_atomic_view(const Command& command, const ReadWriteSet& used) {
   return !used.uses_exactly_one_key() && !used.uses_all_keys &&
          command.kind != CommandKind::kWatch && command.block_timeout == nullptr &&
@@ -547,7 +556,8 @@ inline void ReadRequest::on_readable() {
 }
 
 // Returns true if the read may run now: its keys are in this shard and unlocked, and no earlier
-// request of the connection awaits a retry. The last check matters during a leadership transfer. The leader then refuses writes but still serves reads, so a read could overtake a write.
+// request of the connection awaits a retry. The last check matters during a leadership transfer.
+// The leader then refuses writes but still serves reads, so a read could overtake a write.
 inline bool ReadRequest::check_keys_available() {
   access_state_ = requests.host.store().access_state(route.group).current();
   if (requests.has_earlier_queued_request(*this)) {
@@ -576,7 +586,8 @@ inline bool ReadRequest::check_keys_available() {
 // shard. Returns false if the read has to wait instead.
 //
 // XREAD must resolve the id "$" at once, or it would miss entries. Frozen keys are identical in
-// both shards until the target shard starts serving them. To probe the target, this function sends it an empty batch of migrated rows. A target that already serves the keys refuses the batch.
+// both shards until the target shard starts serving them. To probe the target, this function sends
+// it an empty batch of migrated rows. A target that already serves the keys refuses the batch.
 inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& used) {
   const Ownership& own = *access_state_->ownership;
   const auto is_moving = [&](ReadWriteSet::LockId key) { return own.keys.contains(key.unit); };
@@ -653,7 +664,8 @@ inline Budget ReadRequest::budget_for(DiskReadKind view) const {
 //
 // The read restarts if FLUSHDB, SWAPDB or a snapshot installation intervened. `version` is taken
 // before `map` is chosen, so no such change is missed. Scans need no restart, because they locate
-// their rows themselves. The read also restarts if the replica has left this node, because `map` may then have been empty.
+// their rows themselves. The read also restarts if the replica has left this node, because `map`
+// may then have been empty.
 inline void ReadRequest::read_from_disk(DiskReadKind view) {
   if (replica_generation() == 0) return read_remotely();
   if (access_state_ == nullptr && !check_keys_available()) return;

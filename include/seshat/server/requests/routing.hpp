@@ -74,7 +74,8 @@ class Router {
   }
 
   // Returns the route that runs a broadcast write, such as FLUSHALL, as one transaction over all
-  // shards. Returns nullopt if each shard runs the command separately. For example, SCRIPT LOAD is frequent and idempotent, so it runs separately and takes no locks.
+  // shards. Returns nullopt if each shard runs the command separately. For example, SCRIPT LOAD is
+  // frequent and idempotent, so it runs separately and takes no locks.
   [[nodiscard]] static std::optional<Route> atomic_broadcast_route(const ReplicatedStore& store,
                                                                    const Command& command) {
     if (!command.is_write() || command.access_scope == AccessScope::kStoredScripts ||

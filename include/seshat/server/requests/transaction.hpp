@@ -105,8 +105,8 @@ class TransactionRequest final : public ReplicatedRequest {
     // The size limit for the replies of commands that run outside the Raft log, such as COMMAND.
     // The transaction's own size limit does not count these replies.
     constexpr std::size_t kMaxLocalReplyBytes = 8 << 20;
-    // Bytes charged against kMaxLocalReplyBytes for each slow command. CONFIG GET, for example, can take
-    // a millisecond although its reply is short.
+    // Bytes charged against kMaxLocalReplyBytes for each slow command. CONFIG GET, for example, can
+    // take a millisecond although its reply is short.
     constexpr std::size_t kSlowCommandCostBytes = 32 << 10;
     constexpr std::size_t kArrayHeaderBytes = 32;
     reply.reserve(replies.size() + kArrayHeaderBytes);
@@ -291,8 +291,8 @@ class TransactionExecutor {
     operation.arguments = encode_transaction(transaction.watched_keys(), commands, numbers);
     return operation;
   }
-  // Returns how many stored values the replies may contain. Stops counting when these values would fill the
-  // reply queue.
+  // Returns how many stored values the replies may contain. Stops counting when these values would
+  // fill the reply queue.
   [[nodiscard]] std::size_t max_values_in_replies(const TransactionQueue& transaction) const {
     const std::size_t enough =
         InFlightRequests::Replies::kMaxReservedBytes / requests_.estimated_value_bytes() + 1;

@@ -147,7 +147,9 @@ class BlockingRequest final : public Type, private BlockedRequest {
   bool has_blocked_ = false;
 };
 
-// Invalidations do not wait for the reply to a blocking read (XREAD). So the invalidation of a value may arrive before the value itself, and the client would then keep a stale value cached. To prevent that, this function invalidates the read's keys right after the reply.
+// Invalidations do not wait for the reply to a blocking read (XREAD). So the invalidation of a
+// value may arrive before the value itself, and the client would then keep a stale value cached. To
+// prevent that, this function invalidates the read's keys right after the reply.
 template <class Type>
 void BlockingRequest<Type>::prevent_client_caching() {
   if (!requests.session.tracking.is_on()) return;

@@ -149,7 +149,8 @@ class ReplicatedRequest : public Request {
   virtual void on_replies_lost() {}
 
  private:
-  // Saves the operation for a retry. A forwarded operation may reach a node that is no longer the leader.
+  // Saves the operation for a retry. A forwarded operation may reach a node that is no longer the
+  // leader.
   void save_for_retry(const Operation& operation) {
     constexpr std::size_t kMaxBytes = 1 << 20;
     if (!requests.should_forward(route)) return;
@@ -195,7 +196,8 @@ class ReplicatedRequest : public Request {
     write_ticket = {};
     retry_later_or_refuse(reason);
   }
-  // Makes the client's later reads see a multi-shard transaction. In each shard of the transaction, the latest commit entry is recorded as this client's last write.
+  // Makes the client's later reads see a multi-shard transaction. In each shard of the transaction,
+  // the latest commit entry is recorded as this client's last write.
   void record_multi_shard_commit() {
     (void)route.any_group_matches([this](GroupId group) {
       requests.note_write(group, requests.host.store().last_commit_step(group));

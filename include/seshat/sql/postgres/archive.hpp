@@ -84,8 +84,8 @@ class WalArchiver {
       if (folder) folder = Directory::open(folder->absolute_path(name));
     }
     if (!folder) return folder.error();
-    std::uint64_t next =
-        parse_uint_or_zero(folder->read_file("next-piece"));  // 0 in an empty folder
+    // 0 in an empty folder.
+    std::uint64_t next = parse_uint_or_zero(folder->read_file("next-piece"));
     const bool has_gap = (next != 0 || next_piece_to_archive_ != 0) && next < view.log.first;
     std::string end;
     WalFiles files(*folder, "");

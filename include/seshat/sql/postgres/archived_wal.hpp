@@ -69,11 +69,11 @@ class WalArchiveReader {
   // Returns whether the archive extends past the unreadable record at `position`. If so, the record
   // is damaged or missing, and is not just the unfinished end of the WAL.
   [[nodiscard]] bool has_wal_after(Lsn position);
-  // Assembles the WAL file that begins at `start`, taking each record from the folder where read_record()
-  // found it.
+  // Assembles the WAL file that begins at `start`, taking each record from the folder where
+  // read_record() found it.
   [[nodiscard]] std::string assemble_segment(Lsn start);
-  // Returns the files whose bytes between `begin` and `end` differ from the records that read_record()
-  // found.
+  // Returns the files whose bytes between `begin` and `end` differ from the records that
+  // read_record() found.
   [[nodiscard]] std::set<std::string> damaged_files(Lsn begin, Lsn end);
 
   [[nodiscard]] std::uint32_t timeline_at(Lsn position) const {

@@ -102,8 +102,8 @@ class BaseBackup {
     end_lsn_ = parse_lsn(now->front());
     return primary_connection_->await_wal_in_raft_log();
   }
-  // Resumes the outbox (Redis commands queued by SQL) after pause_outbox(). Fails if the pause ended early
-  // because its connection broke.
+  // Resumes the outbox (Redis commands queued by SQL) after pause_outbox(). Fails if the pause
+  // ended early because its connection broke.
   [[nodiscard]] Result<void> resume_outbox() {
     const std::unique_ptr<Connection> paused = std::move(pause_connection_);
     return paused ? paused->execute("") : Error{"this backup has not paused"};

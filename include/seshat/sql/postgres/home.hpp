@@ -36,8 +36,8 @@
 
 namespace seshat::postgres {
 
-// The port numbers in the names of the Unix sockets. kLocalServer reaches this node's PostgreSQL, kRedisKeys
-// the Redis keys, and kPrimary the PostgreSQL primary on whichever node it runs.
+// The port numbers in the names of the Unix sockets. kLocalServer reaches this node's PostgreSQL,
+// kRedisKeys the Redis keys, and kPrimary the PostgreSQL primary on whichever node it runs.
 enum class Port : std::uint16_t { kLocalServer = 5432, kRedisKeys = 5433, kPrimary = 5434 };
 
 // The directory <data_dir>/sql, which holds all files and sockets of this node's PostgreSQL.

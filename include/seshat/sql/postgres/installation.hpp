@@ -189,8 +189,9 @@ namespace detail {
   return normal;
 }
 
-// Returns the OS account under which to run PostgreSQL, because PostgreSQL refuses to run as root. `name` is the setting sql.user.
-// Returns nullopt if this process is not root: PostgreSQL then runs as the same user.
+// Returns the OS account under which to run PostgreSQL, because PostgreSQL refuses to run as root.
+// `name` is the setting sql.user. Returns nullopt if this process is not root: PostgreSQL then runs
+// as the same user.
 [[nodiscard]] inline Result<std::optional<OsAccount>> find_postgres_account(
     const std::string& name) {
   if (::geteuid() != 0) return std::optional<OsAccount>();

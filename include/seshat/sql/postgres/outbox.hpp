@@ -64,7 +64,8 @@ class Outbox {
     CommandCounts& counts;
     Logger logger;
     sql::DatabaseIdentity database;
-    // Identifies the SQL data since its last restore or recovery; see sql::GroupView::history_name().
+    // Identifies the SQL data since its last restore or recovery; see
+    // sql::GroupView::history_name().
     std::string history;
     std::size_t max_workers;
   };
@@ -147,7 +148,8 @@ class Outbox {
   }
 
  private:
-  // The time limit for waits on the worker threads, and the pause before scan_for_pending_commands() retries a database.
+  // The time limit for waits on the worker threads, and the pause before
+  // scan_for_pending_commands() retries a database.
   static constexpr std::chrono::seconds kWorkerWaitTimeout{10};
   static constexpr std::chrono::milliseconds kPollInterval{100};
   // How long await_commands() waits while no shard completes a batch.

@@ -36,7 +36,8 @@ using backup::FileHandle;
 
 enum class PipeEvent : std::uint8_t { kReadable, kWritable };
 
-// The callbacks of Pipe::notify_when_ready(). Each call of that function triggers exactly one callback, possibly before the call returns.
+// The callbacks of Pipe::notify_when_ready(). Each call of that function triggers exactly one
+// callback, possibly before the call returns.
 class PipeWatcher {
  public:
   // Asks the watcher to poll the file descriptor `socket` for the given event. The pipe is ready
@@ -70,7 +71,8 @@ class Pipe {
   // Writes as much of `bytes` as fits without blocking, and removes the written prefix from
   // `bytes`. The next try_write() must pass the remainder. Returns false if the pipe is broken.
   [[nodiscard]] virtual bool try_write(std::string_view& bytes) = 0;
-  // Notifies `watcher` once when try_read() or try_write() is worth retrying. Each PipeEvent can have only one watcher at a time.
+  // Notifies `watcher` once when try_read() or try_write() is worth retrying. Each PipeEvent can
+  // have only one watcher at a time.
   virtual void notify_when_ready(PipeEvent what, PipeWatcher& watcher) = 0;
 };
 

@@ -72,7 +72,8 @@ class DatabaseRestorer {
   // Runs PostgreSQL's recovery, which replays the WAL up to `target_commit_` if that is set.
   [[nodiscard]] Result<void> replay_wal();
   [[nodiscard]] Result<bool> fetch_wal_file(const std::string& name);
-  // Checks that each restored database can be opened. With `force`, an unusable database is not an error.
+  // Checks that each restored database can be opened. With `force`, an unusable database is not an
+  // error.
   [[nodiscard]] Result<void> verify_databases(bool force);
   // Runs `query` in `database` with PostgreSQL in single-user mode. `on_line` gets each line of
   // output.
@@ -120,8 +121,8 @@ inline Result<void> DatabaseRestorer::unpack_backup_chunk(std::string_view bytes
     home_.make_directory("data");
     tar_.emplace(home_, Subprocess::Options{.arguments = tar_extract_command(home_, "data"),
                                             .input_fd = ends[1]});
-    // Wait until tar has started and inherited its socket. send_signal() does the waiting; signal 0 has no
-    // effect.
+    // Wait until tar has started and inherited its socket. send_signal() does the waiting; signal 0
+    // has no effect.
     tar_->send_signal(0);
   }
   if (tar_input_->write(bytes)) return {};
@@ -195,9 +196,9 @@ inline Result<void> DatabaseRestorer::open_archive() {
   return {};
 }
 
-// Sets `target_commit_` to the last archived commit up to `until_us`. PostgreSQL's recovery_target_time
-// is not used, because it replays until just before the next commit. If that next commit is a DROP DATABASE,
-// the database's files would already be deleted.
+// Sets `target_commit_` to the last archived commit up to `until_us`. PostgreSQL's
+// recovery_target_time is not used, because it replays until just before the next commit. If that
+// next commit is a DROP DATABASE, the database's files would already be deleted.
 inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us) {
   Lsn position = backup_end_lsn_;
   std::uint64_t newest_us = 0;

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/server.hpp - the PostgreSQL server of this node. It implements sql/postgres.hpp.
+// seshat/sql/postgres/server.hpp - the PostgreSQL server of this node. It implements
+// sql/postgres.hpp.
 //
 // Threads: called on the thread of sql::PostgresSupervisor; see sql/postgres.hpp.
 #ifndef SESHAT_SQL_POSTGRES_SERVER_HPP
@@ -293,8 +294,9 @@ inline Server::Status Server::poll() {
   return {state_};
 }
 
-// Starts PostgreSQL as a primary or a replica. It first removes stale lock files: if their owner is a zombie process, PostgreSQL would think that a server still runs. On a replica it also removes the
-// replication slot, which would retain WAL forever.
+// Starts PostgreSQL as a primary or a replica. It first removes stale lock files: if their owner is
+// a zombie process, PostgreSQL would think that a server still runs. On a replica it also removes
+// the replication slot, which would retain WAL forever.
 inline void Server::start(sql::LocalCopyMetadata::Kind as) {
   for (const std::string& file : {std::string("data/postmaster.pid"),
                                   PostgresHome::socket_file_name(Port::kLocalServer) + ".lock",
@@ -359,7 +361,8 @@ inline Result<void> Server::swap_in_new_data_dir() {
   return done;
 }
 
-// Turns a stopped primary into a replica. This requires a clean shutdown, and `log` must contain the primary's last WAL record, the shutdown checkpoint. Otherwise it does nothing.
+// Turns a stopped primary into a replica. This requires a clean shutdown, and `log` must contain
+// the primary's last WAL record, the shutdown checkpoint. Otherwise it does nothing.
 inline void Server::demote(const sql::WalMetadata& log) {
   auto control = read_control_file();
   const Lsn last = parse_lsn(control["Latest checkpoint location"]);

@@ -75,8 +75,8 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
        {"max_replication_slots", "32"},
        {"max_wal_senders", "32"},
        {"port", std::to_string(static_cast<int>(Port::kLocalServer))},
-       // PostgreSQL must not restart itself after a crash. sql::PostgresSupervisor restarts it instead, so that
-       // the WAL can be replicated first.
+       // PostgreSQL must not restart itself after a crash. sql::PostgresSupervisor restarts it
+       // instead, so that the WAL can be replicated first.
        {"restart_after_crash", "off"},
        {"superuser_reserved_connections", std::to_string(kReservedConnections)},
        {"synchronous_standby_names", "seshat"},

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/settings_check.hpp - lets PostgreSQL check sql.settings, on an empty database in a temporary folder.
+// seshat/sql/postgres/settings_check.hpp - lets PostgreSQL check sql.settings, on an empty database
+// in a temporary folder.
 //
 // Threads: every function blocks its caller, for about a second.
 #ifndef SESHAT_SQL_POSTGRES_SETTINGS_CHECK_HPP

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/wal_stream.hpp - receives the WAL of the primary, as a synchronous standby would.
+// seshat/sql/postgres/wal_stream.hpp - receives the WAL of the primary, as a synchronous standby
+// would.
 //
 //   PostgreSQL ─── XLogData ───────────────> WalFeed::propose_wal()
 //   PostgreSQL <── standby status update ─── WalFeed

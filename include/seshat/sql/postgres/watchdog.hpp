@@ -64,7 +64,8 @@ class SessionWatchdog {
   }
 
   // Ends the sessions of users who have lost access to the Redis keys. A session that has used SET
-  // ROLE would otherwise keep that access. Call it before end_offending_sessions() if PostgreSQL is a replica.
+  // ROLE would otherwise keep that access. Call it before end_offending_sessions() if PostgreSQL is
+  // a replica.
   void enforce_key_access() {
     const std::lock_guard lock(mutex_);
     if (clock_.now_ms() < next_check_ms_) return;
@@ -168,8 +169,8 @@ WHERE total > 0.75 * size)sql";
     end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = " + oid,
                  "its user fills the replica's lock table, and is refused for ten minutes");
   }
-  // Ends sessions that fill the disk. When free space nears `min_free_disk_bytes_`, the session with
-  // the largest temporary files is ended. If the disk keeps filling, all writing sessions are
+  // Ends sessions that fill the disk. When free space nears `min_free_disk_bytes_`, the session
+  // with the largest temporary files is ended. If the disk keeps filling, all writing sessions are
   // ended. Read-only mode alone is not enough, because clients may override it in order to delete
   // data.
   void end_disk_filling_sessions() {
@@ -235,8 +236,8 @@ WHERE total > 0.75 * size)sql";
   std::unique_ptr<Connection> connection_;
   std::string roles_with_key_access_ = "{}";  // their oids, as an SQL array
   std::uint64_t next_check_ms_ = 0;
-  // The baseline for free disk space. If the free space falls more than `min_free_disk_bytes_ / 8` below
-  // it, the sessions that write are ended.
+  // The baseline for free disk space. If the free space falls more than `min_free_disk_bytes_ / 8`
+  // below it, the sessions that write are ended.
   std::uint64_t free_watermark_bytes_ = 0;
 };
 

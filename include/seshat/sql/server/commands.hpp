@@ -75,8 +75,8 @@ class AdminCommands {
     return out;
   }
 
-  // Ends backups that no client has used for kBackupIdleTimeoutMs. An open backup retains WAL, and may keep the
-  // delivery of at_commit commands paused.
+  // Ends backups that no client has used for kBackupIdleTimeoutMs. An open backup retains WAL, and
+  // may keep the delivery of at_commit commands paused.
   void drop_idle_backups() {
     const std::lock_guard lock(backups_mutex_);
     std::erase_if(backups_, [this](const auto& each) {

@@ -45,7 +45,9 @@ class ReplyGate {
   }
 
   // Returns whether this node still leads in `term`; without a lease, it asks a majority. Seshat's
-  // own connections use this check instead of await_safe_to_reply() to avoid a deadlock. await_safe_to_reply() may wait for a commit. That commit may need another node to finish its clone, and the clone uses one of Seshat's own connections.
+  // own connections use this check instead of await_safe_to_reply() to avoid a deadlock.
+  // await_safe_to_reply() may wait for a commit. That commit may need another node to finish its
+  // clone, and the clone uses one of Seshat's own connections.
   [[nodiscard]] bool confirm_leadership(sql::Term term, const std::atomic<bool>& is_ended) {
     if (group_.has_lease(term)) return true;
     const auto promise = std::make_shared<std::promise<bool>>();

@@ -129,9 +129,9 @@ class LoginAuthorizer {
   }
 
  private:
-  // Creates `rights.stand_in_role`, a login role with the rights of `rights.database_owner`, on the primary.
-  // If a user has created a role of that name (possible since PostgreSQL 16), renames that role
-  // first.
+  // Creates `rights.stand_in_role`, a login role with the rights of `rights.database_owner`, on the
+  // primary. If a user has created a role of that name (possible since PostgreSQL 16), renames that
+  // role first.
   [[nodiscard]] Result<void> create_stand_in_role(const SessionRights& rights) const {
     const auto primary = postgres::Connection::open(
         home_, {.port = postgres::Port::kPrimary, .timeout = std::chrono::seconds(15)});

@@ -82,7 +82,8 @@ class Relay {
 
   // The callbacks that decide whether the bytes of a read may be forwarded.
   struct ForwardingChecks {
-    // Returns true to forward the bytes at once, or false to let `slow_check` decide. It must not block.
+    // Returns true to forward the bytes at once, or false to let `slow_check` decide. It must not
+    // block.
     std::function<bool(std::string_view)> quick_check;
     // Returns true to forward the bytes, or false to end this direction of the relay. The callback
     // may block. It may also point the view at other bytes, which must stay valid until the

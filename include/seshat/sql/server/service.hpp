@@ -87,7 +87,8 @@ class Service final : public SqlServer, private sql::Group::Listener {
  private:
   // The pause between two calls of sql::PostgresSupervisor::step() while the supervisor is busy.
   static constexpr std::chrono::milliseconds kBusyStepInterval{4};
-  // The pause between two calls of sql::PostgresSupervisor::step(), so that WAL is written in batches.
+  // The pause between two calls of sql::PostgresSupervisor::step(), so that WAL is written in
+  // batches.
   static constexpr std::chrono::milliseconds kStepInterval{10};
   // The longest wait for a wake-up before sql::PostgresSupervisor::step() runs anyway.
   static constexpr std::chrono::milliseconds kMaxStepInterval{100};
@@ -305,9 +306,9 @@ inline void Service::run_supervisor_loop() {
   if (primary_services_) primary_services_->outbox.stop();
 }
 
-// Calls `supervisor.step()` once, creates or destroys `primary_services_` to match PostgreSQL's role, and
-// publishes the new status. The primary serves clients only while its Outbox runs, because the
-// Outbox must see every call of at_commit.
+// Calls `supervisor.step()` once, creates or destroys `primary_services_` to match PostgreSQL's
+// role, and publishes the new status. The primary serves clients only while its Outbox runs,
+// because the Outbox must see every call of at_commit.
 inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
                                      const postgres::Server& server) {
   if (is_clone_requested_.exchange(false)) supervisor.request_clone();
@@ -413,9 +414,9 @@ inline void Service::publish_status() {
 }
 
 // Transfers leadership if this node's PostgreSQL hangs. A primary counts as hung if its health
-// probe keeps failing. Any other server counts as hung if it blocks sql::PostgresSupervisor::step(). A hung
-// primary is also restarted: at once if another node can take over, otherwise after
-// kRestartAfterHangMs.
+// probe keeps failing. Any other server counts as hung if it blocks
+// sql::PostgresSupervisor::step(). A hung primary is also restarted: at once if another node can
+// take over, otherwise after kRestartAfterHangMs.
 inline void Service::replace_hung_server(const Status& now, const sql::Reports& reports,
                                          sql::Report& own) {
   constexpr std::uint64_t kRestartAfterHangMs = 20'000;

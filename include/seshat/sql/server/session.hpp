@@ -200,7 +200,8 @@ class Session {
     const std::lock_guard lock(mutex_);
     if (!is_ended_) disconnect_deadline_ms_ = at_ms;
   }
-  // Checks the locales of the new databases that match the SQL `condition`, and lets clients connect to those databases. See PrimaryServices::accept_new_databases().
+  // Checks the locales of the new databases that match the SQL `condition`, and lets clients
+  // connect to those databases. See PrimaryServices::accept_new_databases().
   [[nodiscard]] Result<void> accept_new_databases(const std::string& condition) const {
     return primary_services_->accept_new_databases(
         condition, [now = environment_.status.current()](const std::string& locale) {
@@ -231,7 +232,8 @@ class Session {
   // The next three functions decide whether the Relay may forward bytes. Only the last may block.
   [[nodiscard]] bool can_forward_request_now(std::string_view bytes);
   [[nodiscard]] bool try_approve_replies(std::string_view bytes);
-  // Waits until PostgreSQL's reply `bytes` may go to the client. Returns false if the bytes must never be sent.
+  // Waits until PostgreSQL's reply `bytes` may go to the client. Returns false if the bytes must
+  // never be sent.
   [[nodiscard]] bool await_replies_approved(std::string_view& bytes);
   // Classifies a message from PostgreSQL, for example as a possible commit.
   [[nodiscard]] static ReplyKind classify_reply(const pgwire::MessageScanner& reply);
@@ -368,9 +370,9 @@ inline Session::MaybeError Session::serve_client() {
   return std::nullopt;
 }
 
-// Reads the startup or cancel packet into `first_packet_`. Before that packet, a client may request GSS
-// encryption and then TLS. Bytes that directly follow an encryption request are refused, because
-// they are not encrypted.
+// Reads the startup or cancel packet into `first_packet_`. Before that packet, a client may request
+// GSS encryption and then TLS. Bytes that directly follow an encryption request are refused,
+// because they are not encrypted.
 inline Session::MaybeError Session::read_first_packet() {
   FatalError invalid_packet_error{
       "08P01",
@@ -481,7 +483,8 @@ inline Session::MaybeError Session::prepare_startup_parameters() {
                       "connections for replication are for Seshat itself; see `seshat backup`"};
   }
   // Override post_auth_delay: during that delay, a backend holds its connection slot even if its
-  // client has left. The client may have set it too, with upper-case letters. Those sort first, so this lower-case name is sent last and wins.
+  // client has left. The client may have set it too, with upper-case letters. Those sort first, so
+  // this lower-case name is sent last and wins.
   parameters["post_auth_delay"] = "0";
   if (uses_keys_database_) parameters["database"] = "postgres";
   if (connection_.endpoint_kind == EndpointKind::kReplicaPort && route_ == Route::kPrimary) {
@@ -565,8 +568,8 @@ inline Session::MaybeError Session::log_in() {
   return std::nullopt;
 }
 
-// Reconnects an operator's session as the role `rights_.stand_in_role`, which has only the rights of
-// the database's owner (sql/server/logins.hpp). Appends the server's startup messages to
+// Reconnects an operator's session as the role `rights_.stand_in_role`, which has only the rights
+// of the database's owner (sql/server/logins.hpp). Appends the server's startup messages to
 // `greeting`.
 inline Session::MaybeError Session::reconnect_as_stand_in_role(std::string& greeting) {
   const Result<void> prepared = environment_.login_authorizer.ensure_stand_in_role(rights_);

@@ -70,7 +70,8 @@ class Sessions {
   // Starts a session for a new connection, or refuses it if there are too many. Seshat's own
   // connections do not count towards the limit.
   void start_session(Session::NewConnection connection);
-  // Removes ended sessions, and calls Session::close_if_stale() on the others. Call it for each new status.
+  // Removes ended sessions, and calls Session::close_if_stale() on the others. Call it for each new
+  // status.
   void close_stale_sessions(const Status& now) {
     const std::lock_guard lock(mutex_);
     remove_ended_sessions();

@@ -25,7 +25,8 @@
 
 namespace seshat::sql_server {
 
-// Creates, lists, locks and removes PostgreSQL users for `seshat sql`. Each change returns a message for the operator.
+// Creates, lists, locks and removes PostgreSQL users for `seshat sql`. Each change returns a
+// message for the operator.
 class Users {
  public:
   using Connection = postgres::Connection;
@@ -331,7 +332,8 @@ inline Result<std::string> Users::set_membership(const std::string& name, const 
 
 // Revokes `role` from the user `name`. REVOKE alone is not enough: a session keeps a role after
 // SET ROLE, and a function keeps the rights of its owner. So the user's sessions are also ended,
-// and the objects that seshat_keys owns are reassigned. The user is locked out during these steps. Otherwise it could log in between them, and use a remaining function to regain the rights.
+// and the objects that seshat_keys owns are reassigned. The user is locked out during these steps.
+// Otherwise it could log in between them, and use a remaining function to regain the rights.
 inline Result<void> Users::revoke_role(const std::string& role, const std::string& name) {
   if (const Result<std::string> role_oids = dependent_roles_of(name); !role_oids)
     return role_oids.error();
