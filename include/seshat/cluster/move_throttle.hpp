@@ -1,12 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/move_throttle.hpp - throttles a key migration between shards.
 //
-//   │ work: 200 ms │ pause: 50 to 800 ms │ work │ pause │ ...
+//   │ work │ baseline: 800 ms │ work │ pause, work │ pause, work │ ... │ baseline │ ...
 //
-// The migration alternates between work and pauses. MoveThrottle compares the clients' latency in
-// the two. The more the work slows clients down, the longer the next pause is. The goal is that
-// clients keep 80% of their normal speed. Without clients, there are no pauses. An operator can set
-// a fixed rate instead.
+// The migration works for 200 ms at a time. The more time the clients have lost, the longer the
+// next pause is. The goal is that they keep 80% of their normal speed. Without clients, there are
+// no pauses. An operator can set a fixed rate instead.
+//
+// A short pause does not show the normal speed, because followers and RocksDB are still busy with
+// the copied rows. So that speed is measured only in long pauses, the baselines.
 //
 // Threads: one owner. It does no I/O, and reads no clock.
 #ifndef SESHAT_CLUSTER_MOVE_THROTTLE_HPP
@@ -40,23 +42,20 @@ class MoveThrottle {
   [[nodiscard]] bool must_pause(std::uint64_t now_ms, std::uint64_t mb_per_sec, Activity activity) {
     if (mb_per_sec != 0) return exceeds_rate_limit(now_ms * 1000, mb_per_sec);
     bytes_since_rate_check_ = 0;
-    if (now_ms < period_end_ms_) return is_paused_;
-
-    const PeriodTraffic ended = end_period(now_ms, activity());
-    (is_paused_ ? traffic_while_paused_ : traffic_while_copying_).add(ended);
-    is_paused_ = !is_paused_ &&
-                 (traffic_while_copying_.has_clients() || traffic_while_paused_.has_clients());
-    period_end_ms_ = now_ms + (is_paused_ ? next_pause_ms(ended.duration_ms) : kWorkPeriodMs);
-    return is_paused_;
+    if (now_ms >= period_end_ms_) begin_period(now_ms, end_period(now_ms, activity()));
+    return now_ms < pause_end_ms_;
   }
 
  private:
   // How long a key migration copies data between two pauses.
   static constexpr std::uint64_t kWorkPeriodMs = 200;
+  // The length of the longest pause, which measures the clients' normal speed.
+  static constexpr std::uint64_t kBaselinePauseMs = 800;
+  static constexpr int kMaxPeriodsPerBaseline = 16;
   // The fraction of their normal speed that clients should keep while keys move.
   static constexpr double kTargetClientSpeed = 0.8;
 
-  // The client traffic in one work period or pause, or a decaying sum over several of them.
+  // The client traffic in one period, or a decaying sum over several of them.
   struct PeriodTraffic {
     double duration_ms = 0;
     double requests = 0;
@@ -91,24 +90,40 @@ class MoveThrottle {
             since(began.replies, now.replies), since(began.latency_us, now.latency_us)};
   }
 
-  // Returns the clients' speed while keys are copied, as a fraction of their speed during pauses.
-  // The measured latency misses the clients of other nodes, and the time that requests wait in a
-  // socket. So request rates are compared too.
-  [[nodiscard]] double relative_client_speed() const {
+  // Begins a period, which is either a baseline pause, or a shorter pause followed by work.
+  void begin_period(std::uint64_t now_ms, const PeriodTraffic& ended) {
+    std::uint64_t pause_ms = 0;
+    if (pause_end_ms_ == period_end_ms_) {  // the period had no work
+      baseline_.add(ended);
+      periods_since_baseline_ = 0;
+    } else if (ended.has_clients() || baseline_.has_clients()) {
+      const bool needs_baseline =
+          !baseline_.has_clients() || ++periods_since_baseline_ == kMaxPeriodsPerBaseline;
+      pause_ms = needs_baseline ? kBaselinePauseMs : next_pause_ms(ended, now_ms - pause_end_ms_);
+    }
+    pause_end_ms_ = now_ms + pause_ms;
+    period_end_ms_ = pause_end_ms_ + (pause_ms == kBaselinePauseMs ? 0 : kWorkPeriodMs);
+  }
+
+  // Returns the clients' speed in `period`, as a fraction of their normal speed. The measured
+  // latency misses the clients of other nodes, and the time that requests wait in a socket. So
+  // request rates are compared too.
+  [[nodiscard]] double relative_client_speed(const PeriodTraffic& period) const {
     // The periods are too short to measure request rates below this value. Adding it to both rates
     // damps that noise.
     constexpr double kNoiseRequestsPerSec = 50;
-    return std::min(traffic_while_paused_.round_trip_us() / traffic_while_copying_.round_trip_us(),
-                    (traffic_while_copying_.requests_per_second() + kNoiseRequestsPerSec) /
-                        (traffic_while_paused_.requests_per_second() + kNoiseRequestsPerSec));
+    return std::min(baseline_.round_trip_us() / period.round_trip_us(),
+                    (period.requests_per_second() + kNoiseRequestsPerSec) /
+                        (baseline_.requests_per_second() + kNoiseRequestsPerSec));
   }
 
-  // Returns how long to pause so that clients keep kTargetClientSpeed of their speed. The pause is
-  // never 0, because the clients' undisturbed speed is measured during it.
-  [[nodiscard]] std::uint64_t next_pause_ms(double worked_ms) const {
-    const double needed_ms =
-        worked_ms * (kTargetClientSpeed - relative_client_speed()) / (1 - kTargetClientSpeed);
-    return static_cast<std::uint64_t>(std::clamp(needed_ms, 50.0, 800.0));
+  // Returns how long to pause so that clients keep kTargetClientSpeed. For example, if they have
+  // lost 100 ms in the period `ended`, the next period must last 500 ms.
+  [[nodiscard]] std::uint64_t next_pause_ms(const PeriodTraffic& ended,
+                                            std::uint64_t worked_ms) const {
+    const double lost_ms = ended.duration_ms * (1 - relative_client_speed(ended));
+    const double pause_ms = lost_ms / (1 - kTargetClientSpeed) - static_cast<double>(worked_ms);
+    return static_cast<std::uint64_t>(std::clamp<double>(pause_ms, 0, kBaselinePauseMs));
   }
 
   // Returns whether the key move must pause to stay below `mb_per_sec`.
@@ -128,17 +143,17 @@ class MoveThrottle {
     return is_paused_;
   }
 
-  bool is_paused_ = false;
   // State for adaptive pacing
-  PeriodTraffic traffic_while_copying_;
-  PeriodTraffic traffic_while_paused_;
+  PeriodTraffic baseline_;
+  int periods_since_baseline_ = 0;
   std::optional<ClientActivity> activity_at_period_begin_;
   std::optional<std::uint64_t> period_begin_ms_;
-  // When the current pause or period of copying ends.
+  std::uint64_t pause_end_ms_ = 0;
   std::uint64_t period_end_ms_ = 0;
   // The number of log entries that the key migration itself has added in the current period.
   std::uint64_t move_entry_count_ = 0;
   // State for pacing at a fixed rate
+  bool is_paused_ = false;
   std::uint64_t bytes_since_rate_check_ = 0;
   std::uint64_t resume_at_us_ = 0;
 };

@@ -28,12 +28,23 @@ std::uint64_t percent_of_work(ClientActivity in_work, ClientActivity in_pause,
 TEST_CASE("a move pauses for longer the more it delays clients", "[shards]") {
   CHECK(percent_of_work({}, {}) == 100);
   CHECK(percent_of_work({1, 1, 1000}, {1, 1, 1000}) == 80);
-  CHECK(percent_of_work({1, 1, 3000}, {1, 1, 1000}) == 40);
+  CHECK(percent_of_work({1, 1, 3000}, {1, 1, 1000}) == 26);  // the mean is then 1.25 times as long
   CHECK(percent_of_work({1, 1, 900'000}, {1, 1, 1000}) == 20);
 }
 
 TEST_CASE("a move also pauses for clients that its node can't time", "[shards]") {
-  CHECK(percent_of_work({50}, {100}) == 40);
+  CHECK(percent_of_work({50}, {100}) == 38);
+}
+
+TEST_CASE("a move spares clients that stay slow for a while after its work", "[shards]") {
+  MoveThrottle pace;
+  ClientActivity total;
+  std::uint64_t slow_until_ms = 0;
+  for (std::uint64_t now_ms = 1; now_ms <= 60'000; ++now_ms) {
+    if (!pace.must_pause(now_ms, 0, [&] { return total; })) slow_until_ms = now_ms + 150;
+    total.requests += now_ms < slow_until_ms ? 50 : 100;
+  }
+  CHECK(total.requests / 60'000 >= 70);
 }
 
 TEST_CASE("a move with a fixed rate ignores the clients", "[shards]") {
