@@ -63,7 +63,7 @@ template <class = void>
 }  // namespace seshat
 
 #ifndef SESHAT_SEPARATE_UNITS
-#include "seshat/server/redis_server.hpp"
+#include "seshat/server/open_server.hpp"
 #endif
 
 #endif  // SESHAT_SERVER_HPP

@@ -810,25 +810,6 @@ inline void RedisServer::append_info(std::string_view section, std::string& out)
   node_->view().append_info_section(section, out);
 }
 
-// ---- server.hpp ---------------------------------------------------------------------------------
-
-template <class>
-Result<std::unique_ptr<Server>> open_server(const Config& config, const Credentials& credentials,
-                                            const Logger& logger, ReloadSettings reload) {
-  auto server = RedisServer::start(config, credentials, logger, std::move(reload));
-  if (!server) return server.error();
-  return std::unique_ptr<Server>(*std::move(server));
-}
-
-template <class>
-Settings load_server_settings(const Arguments& arguments, const Environment& environment) {
-  return load_settings(arguments, environment, [](const std::string& path) -> Result<void> {
-    const Result<AclFileUsers> users = read_users_from_file(path, all_commands());
-    if (!users) return users.error();
-    return {};
-  });
-}
-
 }  // namespace seshat
 
 #endif  // SESHAT_SERVER_REDIS_SERVER_HPP

@@ -1,0 +1,257 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/config/values.hpp - the settings of a node and their defaults.
+//
+// Config is grouped like the sections of seshat.toml. config/keys.hpp describes each setting.
+//
+// Threads: a Config is a plain value.
+#ifndef SESHAT_CONFIG_VALUES_HPP
+#define SESHAT_CONFIG_VALUES_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <map>
+#include <string>
+#include <string_view>
+#include <thread>
+#include <vector>
+
+#include "seshat/base/log.hpp"
+#include "seshat/config/address.hpp"
+#include "seshat/config/client_limits.hpp"
+#include "seshat/config/memory_budget.hpp"
+#include "seshat/config/profile.hpp"
+
+namespace seshat {
+
+// Returns the default of node.threads. One thread executes all commands, and it can rarely keep
+// more than three I/O threads busy. A machine with two cores gets one thread, because the storage
+// and network threads already use both cores (docs/concurrency.md).
+[[nodiscard]] inline std::uint64_t default_thread_count() {
+  const unsigned cores = std::thread::hardware_concurrency();
+  return cores <= 2 ? 1 : std::min(cores, 4U);
+}
+
+inline constexpr std::uint32_t kDefaultLeaderPriority = 50;
+
+struct Config {
+  // A preset of default settings (config/profile.hpp).
+  enum class Profile : std::uint8_t { kDefault, kApplications };
+  enum class ReadMode : std::uint8_t { kLease, kReadIndex };
+  enum class MovedReplyFormat : std::uint8_t { kRedis, kLeaderId };
+  enum class ReportedServerMode : std::uint8_t { kAuto, kCluster };
+  enum class FollowerRequestPolicy : std::uint8_t {
+    kRedirect,
+    kForward,
+    kAuto,  // redirects cluster-aware clients, and forwards the requests of all other clients
+  };
+  enum class FollowerReads : std::uint8_t { kLinearizable, kStale, kOff };
+  enum class UnknownOutcomePolicy : std::uint8_t { kError, kDisconnect };
+  enum class TlsAuthClients : std::uint8_t { kNo, kOptional, kYes };
+  enum class SqlTls : std::uint8_t { kNo, kOptional, kRequired };
+  // The log level of one component. kDefault means that the setting log.level applies.
+  enum class ComponentLogLevel : std::uint8_t { kDefault, kDebug, kInfo, kWarn, kError };
+
+  struct Member {
+    std::uint64_t id = 0;
+    std::string addr;  // host:port at which other nodes reach this member
+    friend bool operator==(const Member&, const Member&) = default;
+  };
+
+  struct Node {
+    std::uint64_t id = 1;
+    std::string client_addr = "127.0.0.1:6379";
+    std::string internal_addr;  // address on which to listen for peers; empty: do not listen
+    std::string data_dir = "./seshat-data";
+    std::string advertise_addr;         // address that peers dial; empty: not listening
+    std::string advertise_client_addr;  // address for client redirects; always set after loading
+    std::uint64_t threads = default_thread_count();
+    Profile profile = Profile::kDefault;  // a preset of defaults (config/profile.hpp)
+    std::string zone;  // failure domain, such as a rack; empty: a zone of its own
+    std::uint64_t leader_priority = kDefaultLeaderPriority;
+    // Whether advertise_addr was derived from the host name. Users can't set this field.
+    bool has_guessed_addr = false;
+    friend bool operator==(const Node&, const Node&) = default;
+  } node;
+
+  struct Cluster {
+    bool bootstrap = true;                 // whether to create a cluster instead of joining one
+    std::vector<Member> initial_members;   // members of a new cluster; may be empty
+    std::uint64_t replication_factor = 3;  // replicas of each shard, at most one per node
+    std::uint64_t shards = 1;              // number of shards of a new cluster
+    std::string join_addr;                 // a member of the cluster to join; empty: do not join
+    bool auto_join = false;  // a node without data chooses to create or join a cluster
+    bool auto_promote = true;
+    bool auto_upgrade = true;
+    std::uint64_t replace_after_secs = 0;  // wait before replacing a dead node's replicas; 0: never
+    std::uint64_t move_mb_per_sec = 0;     // speed of moving keys between shards; 0: adaptive
+    std::map<std::uint64_t, std::string> dial;  // local overrides of member addresses, by id
+    std::string secret;                         // authenticates nodes; see also secret_file
+    std::string secret_file;                    // file with the shared secrets, one per line
+    bool private_network = false;
+    friend bool operator==(const Cluster&, const Cluster&) = default;
+  } cluster;
+
+  // TLS between nodes. Either all three files are set, or none.
+  struct PeerTls {
+    std::string cert_file;
+    std::string key_file;
+    std::string ca_file;
+    std::string server_name;  // name in every node's certificate; empty: the dialed host
+    friend bool operator==(const PeerTls&, const PeerTls&) = default;
+  } peer_tls;
+
+  struct Raft {
+    std::uint64_t heartbeat_interval_ms = 100;
+    std::uint64_t election_timeout_min_ms = 500;
+    std::uint64_t election_timeout_max_ms = 1000;
+    std::uint64_t vote_withhold_ms = 300;
+    std::uint64_t lease_ms = 250;
+    ReadMode read_mode = ReadMode::kLease;
+    std::uint64_t snapshot_interval_entries = 10000;
+    std::uint64_t snapshot_interval_bytes = 100000000;
+    std::uint64_t max_log_size_bytes = 500000000;
+    std::uint64_t snapshot_max_mb_per_sec = 0;  // 0: no limit
+    friend bool operator==(const Raft&, const Raft&) = default;
+  } raft;
+
+  struct Client {
+    MovedReplyFormat moved = MovedReplyFormat::kRedis;
+    FollowerRequestPolicy on_follower = FollowerRequestPolicy::kRedirect;
+    ReportedServerMode mode = ReportedServerMode::kAuto;
+    FollowerReads follower_reads = FollowerReads::kLinearizable;
+    UnknownOutcomePolicy on_unknown_outcome = UnknownOutcomePolicy::kError;
+    std::string master_names = "mymaster";  // masters that SENTINEL lists, separated by commas
+    std::string requirepass;                // empty: no password
+    std::string acl_file;                   // file with ACL users of this node only; empty: none
+    bool protected_mode = true;
+    std::uint64_t databases = 16;                 // number of databases that clients can select
+    std::uint64_t timeout = 0;                    // idle timeout in seconds; 0: none
+    std::int64_t slowlog_slower_than_us = 10000;  // negative: SLOWLOG is off
+    std::uint64_t slowlog_max_entries = 128;
+    std::uint64_t latency_monitor_threshold_ms = 0;  // 0: LATENCY records no events
+    std::string notify_keyspace_events;              // empty: no notifications are published
+    std::uint64_t tls_port = 0;                      // TLS port on client_addr's host; 0: no TLS
+    bool tls_only = false;                           // if true, the plaintext port stays closed
+    std::string tls_cert_file;
+    std::string tls_key_file;
+    std::string tls_ca_file;
+    TlsAuthClients tls_auth_clients = TlsAuthClients::kYes;
+    std::uint64_t tls_advertise_port = 0;  // TLS port in MOVED replies; 0: tls_port
+    friend bool operator==(const Client&, const Client&) = default;
+  } client;
+
+  struct Admin {
+    std::string http_addr = "127.0.0.1:9090";  // empty: no HTTP endpoint
+    std::string advertise_http_addr;           // address for browsers; by default from http_addr
+    bool tls = false;                          // serve HTTPS with client.tls_cert_file
+    std::string page_addr;  // a live page served from this address may read /events
+    // Whether the user has set http_addr or advertise_http_addr. This field is not a setting.
+    bool has_explicit_addr = false;
+
+    // Returns whether the HTTP endpoint may use the next free port if its own is taken.
+    [[nodiscard]] bool can_use_fallback_port() const {
+      return !has_explicit_addr && http_addr == Admin().http_addr;
+    }
+    friend bool operator==(const Admin& a, const Admin& b) {
+      return a.http_addr == b.http_addr && a.advertise_http_addr == b.advertise_http_addr &&
+             a.tls == b.tls && a.page_addr == b.page_addr;
+    }
+  } admin;
+
+  struct Sql {
+    bool enabled = false;
+    std::string addr = "127.0.0.1:5432";
+    std::string replica_addr;  // address for reading this node's PostgreSQL; empty: none
+    // Whether SQL clients may or must use TLS. The certificate and key come from
+    // client.tls_cert_file and client.tls_key_file.
+    SqlTls tls = SqlTls::kNo;
+    std::uint64_t max_connections = 100;
+    std::uint64_t max_replica_delay_ms = 1000;
+    std::string archive_dir;   // directory that archives PostgreSQL's WAL; empty: no archive
+    std::string postgres_dir;  // directory of PostgreSQL's programs; empty: search for it
+    // The OS user that runs PostgreSQL. If empty, "postgres" is tried first, and then "nobody".
+    std::string user;
+    std::string settings;      // PostgreSQL settings, as "name = value; name = value"
+    bool is_restored = false;  // whether `seshat restore` supplies the SQL data; not a setting
+    friend bool operator==(const Sql&, const Sql&) = default;
+  } sql;
+
+  struct Log {
+    LogLevel level = LogLevel::kInfo;
+    LogFormat format = LogFormat::kText;
+    // The log levels of individual components. A component set to kDefault uses `level` above.
+    ComponentLogLevel server_level = ComponentLogLevel::kDefault;
+    ComponentLogLevel node_level = ComponentLogLevel::kDefault;
+    ComponentLogLevel cluster_level = ComponentLogLevel::kDefault;
+    ComponentLogLevel peer_level = ComponentLogLevel::kDefault;
+    friend bool operator==(const Log&, const Log&) = default;
+  } log;
+
+  struct Trace {
+    std::uint64_t one_in = 0;          // trace one in this many requests; 0: none
+    std::uint64_t slower_than_ms = 0;  // trace requests that take this long; 0: off
+    std::string otlp_addr;             // OpenTelemetry collector; empty: no export
+    friend bool operator==(const Trace&, const Trace&) = default;
+  } trace;
+
+  struct Limits {
+    std::uint64_t max_key_size_bytes = 256;
+    std::uint64_t max_value_size_bytes = 65536;
+    std::uint64_t max_request_size_bytes = 8388608;
+    // Whether max_request_size_bytes was derived from this node's memory. This is not a setting.
+    bool has_automatic_request_size = false;
+    std::uint64_t max_steps_per_write = 30'000'000;
+    std::uint64_t max_memory_per_write_mb = 0;  // 0: derived from storage.memory_mb
+    std::uint64_t max_concurrent_client_connections = 10000;
+    std::string maxmemory_clients;  // memory for all clients; empty: 1/8 of storage.memory_mb
+    std::string client_output_buffer_limit = "normal 256mb 0 0 pubsub 32mb 8mb 60";
+    std::uint64_t min_free_disk_mb = 512;
+    std::uint64_t max_memory_per_raft_log_mb = memory_budget(default_memory_mb()).raft_log_mb;
+    std::uint64_t request_timeout_secs = 30;
+    std::uint64_t raft_rpc_timeout_secs = 5;
+    friend bool operator==(const Limits&, const Limits&) = default;
+  } limits;
+
+  struct Storage {
+    // Memory for the whole process. It sets the defaults of the cache sizes and the log's memory.
+    std::uint64_t memory_mb = default_memory_mb();
+    std::uint64_t row_cache_mb = memory_budget(memory_mb).row_cache_mb;
+    std::uint64_t block_cache_mb = memory_budget(memory_mb).block_cache_mb;
+    friend bool operator==(const Storage&, const Storage&) = default;
+  } storage;
+
+  // Returns whether this node opens a port for other nodes. A single-node cluster may open it too,
+  // so that new nodes can join.
+  [[nodiscard]] bool listens_for_peers() const { return !node.internal_addr.empty(); }
+  // Returns the request size that all nodes accept, even those with less memory or older releases.
+  [[nodiscard]] std::uint64_t cluster_max_request_bytes() const {
+    if (!limits.has_automatic_request_size) return limits.max_request_size_bytes;
+    return std::max(config::kMinProfileRequestLimitBytes, limits.max_value_size_bytes);
+  }
+  // Returns whether nodes use TLS with each other.
+  [[nodiscard]] bool has_peer_tls() const { return !peer_tls.cert_file.empty(); }
+  // Returns whether the Redis or HTTP port uses TLS, so that client.tls_auth_clients applies.
+  [[nodiscard]] bool has_redis_or_http_tls() const { return client.tls_port != 0 || admin.tls; }
+  [[nodiscard]] bool has_sql_tls() const { return sql.enabled && sql.tls != SqlTls::kNo; }
+  [[nodiscard]] bool has_cluster_secret() const {
+    return !cluster.secret.empty() || !cluster.secret_file.empty();
+  }
+  // Returns whether this node is configured to join an existing cluster on its first start.
+  [[nodiscard]] bool has_join_address() const { return !cluster.join_addr.empty(); }
+
+  friend bool operator==(const Config&, const Config&) = default;
+};
+
+// The prefix of the connection names that Seshat's own tools use.
+inline constexpr std::string_view kToolClientNamePrefix = "seshat-";
+
+// Whether this build has the HTTP endpoint of admin.http_addr.
+#ifdef SESHAT_WITH_HTTP
+inline constexpr bool kHasHttp = true;
+#else
+inline constexpr bool kHasHttp = false;
+#endif
+
+}  // namespace seshat
+
+#endif  // SESHAT_CONFIG_VALUES_HPP
