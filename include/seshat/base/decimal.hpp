@@ -34,6 +34,9 @@ class Decimal {
   [[nodiscard]] static std::optional<Decimal> parse(std::string_view text);
   // Returns `left` + `right`, or nullopt if the sum is not finite.
   friend std::optional<Decimal> sum(const Decimal& left, const Decimal& right);
+  // Returns whether parse() got the value wrong, because the exponent is huge, as in 1e-9999999999.
+  // Log entries of release 1.0 still need that value.
+  [[nodiscard]] bool is_misread() const { return is_misread_; }
   // Formats the number without an exponent and without trailing zeros.
   [[nodiscard]] std::string to_string() const;
 
@@ -51,6 +54,7 @@ class Decimal {
   bool is_exact_ = true;  // false: only `double_value_` is valid
   FixedPoint fixed_point_value_ = 0;
   double double_value_ = 0;
+  bool is_misread_ = false;
 };
 
 // =================================================================================================
@@ -106,11 +110,13 @@ inline std::optional<Decimal> Decimal::parse(std::string_view text) {
     if (e < rest.size()) {
       std::string_view power = rest.substr(e + 1);
       if (power.starts_with('+')) power.remove_prefix(1);
-      std::from_chars(power.data(), power.data() + power.size(), exponent);
+      decimal.is_misread_ =
+          std::from_chars(power.data(), power.data() + power.size(), exponent).ec != std::errc();
     }
-    const std::optional<FixedPoint> units = exponent < -400 || exponent > 400
-                                                ? std::optional<FixedPoint>(0)
-                                                : to_fixed_point(rest.substr(0, e), exponent);
+    const bool is_huge = exponent < -400 || exponent > 400;
+    if (is_huge && decimal.double_value_ != 0) decimal.is_misread_ = true;
+    const std::optional<FixedPoint> units =
+        is_huge ? std::optional<FixedPoint>(0) : to_fixed_point(rest.substr(0, e), exponent);
     decimal.is_exact_ = units.has_value();
     decimal.fixed_point_value_ = units.value_or(0);
   }

@@ -86,7 +86,7 @@ TEST_CASE("each entry of a release has the same rows, digest, steps and reply", 
   CHECK(replica);
 }
 
-TEST_CASE("corrections of SORT and XADD wait for the cluster's version", "[kv][version]") {
+TEST_CASE("corrections of commands wait for the cluster's version", "[kv][version]") {
   tests::CommandReplica replica;
   const bool is_old = GENERATE(true, false);
   replica.state.cluster_version = is_old ? ClusterVersion::k1_0 : ClusterVersion::k1_1;
@@ -95,6 +95,9 @@ TEST_CASE("corrections of SORT and XADD wait for the cluster's version", "[kv][v
   CHECK(replica.run("LPOS sorted a") == (is_old ? ":0" : ":1"));
   replica.run("XADD stream 5-3-* a 1");
   CHECK(replica.run("XLEN stream") == (is_old ? ":1" : ":0"));
+  replica.run("INCRBYFLOAT tiny 1e-9999999999");
+  replica.run("HINCRBYFLOAT one field 1" + std::string(401, '0') + "e-401");
+  CHECK(replica.run("EXISTS tiny one") == (is_old ? ":2" : ":0"));
 }
 
 TEST_CASE("each command is in the log of a release, or names a later version", "[kv][version]") {

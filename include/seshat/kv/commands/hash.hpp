@@ -167,6 +167,9 @@ inline void hincrbyfloat(WriteCall& call) {
     return;
   const auto before = Decimal::parse(stored);
   if (!before) return call.reply.error("ERR hash value is not a float");
+  if (call.keys->cluster_version() >= ClusterVersion::k1_1 &&
+      (before->is_misread() || increment->is_misread()))
+    return call.reply.error(arguments::kNotAFloat);
   const std::optional<Decimal> total = sum(*before, *increment);
   if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");
   const std::string text = total->to_string();

@@ -519,6 +519,9 @@ inline void incrbyfloat(WriteCall& call) {
     return;
   const std::optional<Decimal> before = Decimal::parse(stored);
   if (!before) return call.reply.error(kNotAFloat);
+  if (call.keys->cluster_version() >= ClusterVersion::k1_1 &&
+      (before->is_misread() || increment->is_misread()))
+    return call.reply.error(kNotAFloat);
   const std::optional<Decimal> total = sum(*before, *increment);
   if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");
   const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
