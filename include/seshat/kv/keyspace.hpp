@@ -244,6 +244,9 @@ class Keyspace {
   void count_copied_bytes(std::uint64_t bytes) { copied_bytes_ += bytes; }
   // Adds `bytes` to the size of the values that this entry has written.
   void count_written_bytes(std::uint64_t bytes) { written_value_bytes_ += bytes; }
+  void raise_written_bytes_to(std::uint64_t total) {
+    count_written_bytes(total - std::min(total, written_bytes()));
+  }
   // Returns a hash of everything that the entry has written.
   [[nodiscard]] std::uint64_t changes_hash() const { return unlimited_rows_.changes_hash(); }
 

@@ -128,7 +128,9 @@ inline bool copy_value(Keyspace& keys, std::string_view from, std::string_view t
   auto header = type != ValueType::kString ? collections::decode_tree_header(data) : std::nullopt;
   if (type == ValueType::kPagedString) {
     collections::String text(keys.rows(), data, true);
+    const std::uint64_t min_written_bytes = keys.written_bytes() + text.size();
     data = text.copy_to(keys.rows(), keys.new_collection_id(to));
+    keys.raise_written_bytes_to(min_written_bytes);  // pages of zeros count, too
     if (text.read_status() != Lookup::kFound) keys.mark_read_failed();
   } else if (header) {
     if (copy_pages(keys.rows(), *header, keys.new_collection_id(to)) != Lookup::kFound) {

@@ -162,9 +162,7 @@ class ChangedString {
     const std::string data = string_->save(keys_.rows());
     // Pages of zeros take no storage, but they do take space in backups. To keep one script from
     // creating terabytes of zeros, charge all growth of the string to the log entry's memory limit.
-    if (string_->is_paged())
-      keys_.count_written_bytes(min_written_bytes -
-                                std::min(min_written_bytes, keys_.written_bytes()));
+    if (string_->is_paged()) keys_.raise_written_bytes_to(min_written_bytes);
     keys_.put(key_, data, expires_at_ms_,
               string_->is_paged() ? ValueType::kPagedString : ValueType::kString);
   }
