@@ -406,7 +406,7 @@ inline std::string add_prefixes(std::span<const std::string_view> prefixes,
     }
     added.emplace(prefix);
   }
-  if (prefixes.empty()) added.emplace();
+  if (prefixes.empty() && !known.contains("")) added.emplace();
   for (const std::string& prefix : added) tracking.memory_bytes += prefix.size() + kOverheadBytes;
   known.merge(added);
   return {};

@@ -197,6 +197,14 @@ TEST_CASE("the prefixes of a client must not overlap", "[tracking]") {
   CHECK_THAT(add({"c"}), ContainsSubstring("'c' overlaps with an existing prefix ''."));
 }
 
+TEST_CASE("repeating BCAST without a prefix takes no more memory", "[tracking]") {
+  ClientTracking tracking;
+  REQUIRE(add_prefixes({}, tracking).empty());
+  const std::size_t memory_bytes = tracking.memory_bytes;
+  REQUIRE(add_prefixes({}, tracking).empty());
+  CHECK(tracking.memory_bytes == memory_bytes);
+}
+
 TEST_CASE("a client may have only so many prefixes", "[tracking]") {
   ClientTracking tracking;
   for (std::size_t i = 0; i < ClientTracking::kMaxPrefixes; ++i) {
