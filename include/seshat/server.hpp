@@ -7,7 +7,7 @@
 // Build:   with SESHAT_SEPARATE_UNITS, this header does not include the server itself;
 //          src/units/server.cpp does.
 // Threads: run() runs the event loop on the calling thread. Any thread may call the rest.
-// Needs:   server/redis_server.hpp.
+// Needs:   server/open_server.hpp.
 #ifndef SESHAT_SERVER_HPP
 #define SESHAT_SERVER_HPP
 

@@ -110,6 +110,27 @@ TEST_CASE("a cut takes what is applied, and no more", "[store][compaction]") {
   CHECK(node->stats().log_compactions == 3);
 }
 
+TEST_CASE("dead tables of a log are dropped without rewriting live entries",
+          "[store][compaction]") {
+  const TemporaryDir dir;
+  const auto floor = std::make_shared<LogLowWatermark>();
+  rocksdb::Options options;
+  options.create_if_missing = true;
+  options.compression = rocksdb::kNoCompression;
+  options.compaction_filter_factory = store_detail::obsolete_log_filter_factory(floor);
+  std::unique_ptr<rocksdb::DB> db;
+  const auto open = [&](auto* opened) { return rocksdb::DB::Open(options, dir / "db", opened); };
+  REQUIRE(store_detail::open_into_unique_ptr(db, open).ok());
+  REQUIRE((db->Put({}, "1", std::string(100'000, 'v')).ok() && db->Flush({}).ok()));
+  REQUIRE((db->Put({}, "2", "dead").ok() && db->Put({}, "3", "live").ok() && db->Flush({}).ok()));
+  floor->advance_to("3");
+  store_detail::reclaim_log_space(*db, *db->DefaultColumnFamily(), "3", 50'000);
+  std::vector<rocksdb::LiveFileMetaData> tables;
+  db->GetLiveFilesMetaData(&tables);
+  REQUIRE(tables.size() == 1);
+  CHECK(tables[0].smallestkey == "2");
+}
+
 TEST_CASE("a cut log is restored, with the term of the entry before it (class 17)",
           "[store][compaction]") {
   MemoryDisk disk;

@@ -84,6 +84,15 @@ TEST_CASE("large records get no room, and what follows them goes behind them") {
   CHECK(log.content() == all);
 }
 
+TEST_CASE("no zeros are written during a bulk load, but they are afterwards") {
+  Opened log("000007.log");
+  for (int i = 0; i < 20; ++i) log.append(std::string(100'000, 'l'));
+  log.append("small");
+  CHECK(log.content().size() == 2'000'005);
+  for (int i = 0; i < 10; ++i) log.append("small");
+  CHECK(log.content().size() == 8 * kRoom);
+}
+
 TEST_CASE("files that are no logs get no room") {
   Opened table("000008.sst");
   table.append("rows");
